@@ -25,7 +25,7 @@ import tarfile
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -322,7 +322,7 @@ class RealNode:
         """)
         self.spawn("containerd", "--config=containerd.toml")
         self.wait_for("containerd", lambda: run("ctr", "version"))
-        self.import_image("sandbox:1", Path("/bin/sleep"), "/bin/sleep", {"Entrypoint": ["/bin/sleep", "infinity"]})
+        self.import_image("sandbox:1", Path("/bin/sleep"), "/bin/sleep", arguments=["infinity"])
         self.file("kubelet.json", {
             "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "enableServer": False,
             "clusterDomain": "cluster.local", "clusterDNS": [ADDRESS], "resolvConf": "", "makeIPTablesUtilChains": False,
@@ -346,12 +346,15 @@ class RealNode:
     def add_image(self, name: str, binary: Path) -> None:
         """Adds an image like the smaller one of packaging/image."""
         variables = ["KLAMM_ADVERTISED_HOST=localhost", "KAFKA_LOG_DIRS=/var/lib/kafka/data"]
-        self.import_image(name, binary, "/usr/bin/klamm", {"Entrypoint": ["/usr/bin/klamm"], "Env": variables})
+        self.import_image(name, binary, "/usr/bin/klamm", variables=variables)
 
-    def import_image(self, name: str, program: Path, path: str, config: dict[str, object]) -> None:
+    def import_image(self, name: str, program: Path, path: str, *, arguments: Sequence[str] = (), variables: Sequence[str] = ()) -> None:
         """Adds an image that has only a program, and the libraries that it needs."""
         linked = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
-        files = {path: program} | {library: Path(library) for library in re.findall(r"\s(/\S+) \(", linked)}
+        libraries = {library: Path(library) for library in re.findall(r"\s(/\S+) \(", linked)}
+        files = {path: program} | libraries
+        # The image has no ld.so.cache, through which this machine may find a library outside the usual folders.
+        search_path = ":".join(sorted({str(library.parent) for library in libraries.values()}))
         layer = io.BytesIO()
         with tarfile.open(fileobj=layer, mode="w") as archive:
             for inside, source in files.items():
@@ -359,7 +362,7 @@ class RealNode:
         machine = os.uname().machine
         description = {
             "os": "linux", "architecture": {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine),
-            "config": {"User": "1000:1000", **config},
+            "config": {"User": "1000:1000", "Entrypoint": [path, *arguments], "Env": [*variables, f"LD_LIBRARY_PATH={search_path}"]},
             "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer.getbuffer()).hexdigest()}"]},
         }
         image = self.state / "image.tar"
