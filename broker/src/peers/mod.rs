@@ -234,6 +234,13 @@ macro_rules! peer_apis {
         }
 
         impl PeerRequest {
+            /// Kafka's name of the API.
+            pub(crate) fn name(&self) -> &'static str {
+                match self {
+                    $(PeerRequest::$name(_) => <$request as Call>::NAME,)*
+                }
+            }
+
             /// Encodes the request for a connection. Also returns the version that it chose.
             ///
             /// # Errors

@@ -1,45 +1,70 @@
 //! Splits a stream of bytes into length-prefixed responses.
 
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::ConnectionError;
+use super::{ConnectionError, socket};
 
 /// The longest response that is accepted: 128 MiB. A Fetch requests less, and a wrong length must not make the client
 /// allocate more.
 pub const FRAME_BYTES_MAX: usize = 128 << 20;
 
-/// Takes the next response from `received`, without its length prefix; `None` if it is incomplete.
-///
-/// # Errors
-/// [`ConnectionError::Http`] when an HTTP server responds, [`ConnectionError::Length`] when the length is negative or
-/// above [`FRAME_BYTES_MAX`].
-pub fn next_frame(received: &mut BytesMut) -> Result<Option<Bytes>, ConnectionError> {
-    let Some(length) = received.first_chunk::<4>() else {
-        return Ok(None);
-    };
-    // As a length, this is far above the bound.
-    if length == b"HTTP" {
-        return Err(ConnectionError::Http);
-    }
-    let length_bytes = i32::from_be_bytes(*length);
-    let length = usize::try_from(length_bytes)
-        .ok()
-        .filter(|&length| length <= FRAME_BYTES_MAX);
-    let length = length.ok_or(ConnectionError::Length { length_bytes })?;
-    if received.len() - 4 < length {
-        return Ok(None);
-    }
-    received.advance(4);
-    Ok(Some(received.split_to(length).freeze()))
+/// The size of a buffer for short responses, and the free space below which it is replaced.
+const READ_BYTES: usize = 64 << 10;
+const READ_BYTES_MIN: usize = 4 << 10;
+
+/// The bytes that a stream has delivered, until they are whole responses.
+#[derive(Debug, Default)]
+pub struct ResponseReader {
+    received: BytesMut,
 }
 
-/// How many bytes of the next response are missing; `None` before its length has arrived. Call it when [`next_frame`] has
-/// found no response and no error.
-pub(super) fn missing_bytes(received: &[u8]) -> Option<usize> {
-    let (length, arrived) = received.split_first_chunk::<4>()?;
-    usize::try_from(i32::from_be_bytes(*length))
-        .ok()?
-        .checked_sub(arrived.len())
+impl ResponseReader {
+    /// Takes the next response, without its length prefix; `None` if it is incomplete.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Http`] when an HTTP server responds, [`ConnectionError::Length`] when the length is negative
+    /// or above [`FRAME_BYTES_MAX`].
+    pub fn next_frame(&mut self) -> Result<Option<Bytes>, ConnectionError> {
+        match self.next_length()? {
+            Some(length) if self.received.len() >= 4 + length => {
+                self.received.advance(4);
+                Ok(Some(self.received.split_to(length).freeze()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads from the stream once. No byte is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Closed`], [`ConnectionError::Socket`], and those of [`ResponseReader::next_frame`].
+    pub async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), ConnectionError> {
+        // Allocate the whole buffer for a long response at once: growing it would copy the bytes repeatedly.
+        let missing = (self.next_length()?).map(|length| (4 + length).saturating_sub(self.received.len()));
+        if self.received.capacity() - self.received.len() < missing.unwrap_or(READ_BYTES_MIN) {
+            self.received.reserve(missing.unwrap_or(0).max(READ_BYTES));
+        }
+        match stream.read_buf(&mut self.received).await.map_err(socket)? {
+            0 => Err(ConnectionError::Closed),
+            _ => Ok(()),
+        }
+    }
+
+    fn next_length(&self) -> Result<Option<usize>, ConnectionError> {
+        let Some(length) = self.received.first_chunk::<4>() else {
+            return Ok(None);
+        };
+        // As a length, this is far above the bound.
+        if length == b"HTTP" {
+            return Err(ConnectionError::Http);
+        }
+        let length_bytes = i32::from_be_bytes(*length);
+        match usize::try_from(length_bytes) {
+            Ok(length) if length <= FRAME_BYTES_MAX => Ok(Some(length)),
+            _ => Err(ConnectionError::Length { length_bytes }),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -50,11 +75,11 @@ mod tests {
     fn frames_come_out_whole_and_in_order_however_the_bytes_arrive() {
         let stream = [0, 0, 0, 2, b'a', b'b', 0, 0, 0, 0, 0, 0, 0, 1, b'c'];
         for cut in 0..stream.len() {
-            let mut received = BytesMut::new();
+            let mut reader = ResponseReader::default();
             let mut frames = Vec::new();
             for part in [&stream[..cut], &stream[cut..]] {
-                received.extend_from_slice(part);
-                while let Some(frame) = next_frame(&mut received).unwrap() {
+                reader.received.extend_from_slice(part);
+                while let Some(frame) = reader.next_frame().unwrap() {
                     frames.push(frame);
                 }
             }
@@ -65,9 +90,9 @@ mod tests {
     #[test]
     fn a_length_beyond_the_bound_is_refused_before_anything_is_kept() {
         for length in [-1, i32::MAX] {
-            let mut received = BytesMut::from(&length.to_be_bytes()[..]);
+            let received = BytesMut::from(&length.to_be_bytes()[..]);
             assert!(matches!(
-                next_frame(&mut received),
+                ResponseReader { received }.next_frame(),
                 Err(ConnectionError::Length { length_bytes }) if length_bytes == length
             ));
         }

@@ -15,25 +15,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use klamm_protocol::{DecodeError, EncodeError, ErrorCode, Str, Versions};
 use thiserror::Error;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-pub use self::frames::FRAME_BYTES_MAX;
+pub use self::frames::{FRAME_BYTES_MAX, ResponseReader};
 pub use self::state_machine::{ConnectionStateMachine, HandshakeStep, SupportedVersions, decode};
 use crate::dial::{Dial, Stream};
 use crate::{Call, Tcp};
 
 /// How many requests may be open at once; further ones are sent later.
 const IN_FLIGHT_MAX: usize = 64;
-
-/// The size of a buffer for short responses, and the free space below which it is replaced.
-const READ_BYTES: usize = 64 << 10;
-const READ_BYTES_MIN: usize = 4 << 10;
 
 /// Why a connection could not be opened, or ended.
 #[derive(Clone, Debug, Error)]
@@ -220,26 +216,9 @@ impl Connection {
     }
 
     async fn greet(mut stream: Box<dyn Stream>, client_id: Str) -> Result<Connection, ConnectionError> {
-        let mut machine = ConnectionStateMachine::new(client_id);
-        let mut received = BytesMut::new();
-        let mut handshake = machine.greet()?;
-        loop {
-            for part in &handshake {
-                stream.write_all(part).await.map_err(socket)?;
-            }
-            let response = loop {
-                if let Some(frame) = frames::next_frame(&mut received)? {
-                    break frame;
-                }
-                if stream.read_buf(&mut received).await.map_err(socket)? == 0 {
-                    return Err(ConnectionError::Closed);
-                }
-            };
-            match machine.greeted(response)? {
-                HandshakeStep::Ask(again) => handshake = again,
-                HandshakeStep::Done => break,
-            }
-        }
+        let (mut machine, mut responses) =
+            (ConnectionStateMachine::new(client_id), ResponseReader::default());
+        exchange_versions(&mut stream, &mut machine, &mut responses).await?;
         let (reader, writer) = tokio::io::split(stream);
         let shared = Arc::new(SharedConnection {
             state: Mutex::new(ConnectionState {
@@ -251,7 +230,7 @@ impl Connection {
             to_write: Notify::new(),
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
         });
-        let reading = tokio::spawn(read(Arc::clone(&shared), reader, received));
+        let reading = tokio::spawn(read(Arc::clone(&shared), reader, responses));
         let writing = tokio::spawn(write(Arc::clone(&shared)));
         let tasks = IoTasks([reading.abort_handle(), writing.abort_handle()]);
         Ok(Connection {
@@ -384,6 +363,30 @@ impl SharedConnection {
     }
 }
 
+/// Exchanges ApiVersions on a new stream, for a caller that reads and writes the stream itself.
+///
+/// # Errors
+/// Those of [`Connection::open`], except `Connect` and `Silent`.
+pub async fn exchange_versions<T>(
+    stream: &mut Box<dyn Stream>,
+    machine: &mut ConnectionStateMachine<T>,
+    responses: &mut ResponseReader,
+) -> Result<(), ConnectionError> {
+    let mut step = HandshakeStep::Ask(machine.greet()?);
+    while let HandshakeStep::Ask(request) = step {
+        for part in &request {
+            stream.write_all(part).await.map_err(socket)?;
+        }
+        step = loop {
+            match responses.next_frame()? {
+                Some(response) => break machine.greeted(response)?,
+                None => responses.read(stream).await?,
+            }
+        };
+    }
+    Ok(())
+}
+
 fn socket(error: io::Error) -> ConnectionError {
     ConnectionError::Socket(Arc::new(error))
 }
@@ -409,27 +412,27 @@ async fn write(shared: Arc<SharedConnection>) {
     }
 }
 
-async fn read(shared: Arc<SharedConnection>, mut reader: ReadHalf<Box<dyn Stream>>, mut received: BytesMut) {
-    loop {
-        match dispatch_responses(&shared, &mut received) {
-            Ok(()) => {}
-            Err(error) => return shared.fail(error),
+async fn read(
+    shared: Arc<SharedConnection>,
+    mut stream: ReadHalf<Box<dyn Stream>>,
+    mut responses: ResponseReader,
+) {
+    let error = loop {
+        if let Err(error) = dispatch_responses(&shared, &mut responses) {
+            break error;
         }
-        // Allocate the whole buffer for a long response at once: growing it would copy the bytes repeatedly.
-        let missing = frames::missing_bytes(&received);
-        if received.capacity() - received.len() < missing.unwrap_or(READ_BYTES_MIN) {
-            received.reserve(missing.unwrap_or(0).max(READ_BYTES));
+        if let Err(error) = responses.read(&mut stream).await {
+            break error;
         }
-        match reader.read_buf(&mut received).await {
-            Ok(0) => return shared.fail(ConnectionError::Closed),
-            Ok(_) => {}
-            Err(error) => return shared.fail(socket(error)),
-        }
-    }
+    };
+    shared.fail(error);
 }
 
-fn dispatch_responses(shared: &SharedConnection, received: &mut BytesMut) -> Result<(), ConnectionError> {
-    while let Some(frame) = frames::next_frame(received)? {
+fn dispatch_responses(
+    shared: &SharedConnection,
+    responses: &mut ResponseReader,
+) -> Result<(), ConnectionError> {
+    while let Some(frame) = responses.next_frame()? {
         let waiting = shared.lock().machine.answered(&frame)?;
         // The caller may have stopped waiting.
         let _ = waiting.send(Ok(frame));

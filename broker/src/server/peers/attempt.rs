@@ -22,7 +22,7 @@ impl<T: Send + 'static, E: Send + 'static> ConnectAttempt<T, E> {
         &mut self,
         address: &str,
         within: Duration,
-        is_broken: impl Fn(&T) -> bool,
+        is_broken: impl Fn(&mut T) -> bool,
         open: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Option<Result<T, E>> {
         let task = match self.0.take() {
@@ -30,11 +30,15 @@ impl<T: Send + 'static, E: Send + 'static> ConnectAttempt<T, E> {
                 task.abort();
                 tokio::spawn(open)
             }
-            Some((_, task)) if task.is_finished() => match task.await {
-                Ok(Ok(opened)) if !is_broken(&opened) => return Some(Ok(opened)),
+            Some((_, task)) if task.is_finished() => {
+                if let Ok(Ok(mut opened)) = task.await
+                    && !is_broken(&mut opened)
+                {
+                    return Some(Ok(opened));
+                }
                 // That failure may be long ago, and the other node may have restarted since.
-                _ => tokio::spawn(open),
-            },
+                tokio::spawn(open)
+            }
             Some((_, task)) => task,
             None => tokio::spawn(open),
         };
@@ -53,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    fn is_broken(connection: &&str) -> bool {
+    fn is_broken(connection: &mut &str) -> bool {
         *connection == "broken"
     }
 

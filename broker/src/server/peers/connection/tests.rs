@@ -1,0 +1,170 @@
+use klamm_protocol::frame::encode_response;
+use klamm_protocol::ids::BrokerId;
+use klamm_protocol::messages::api_versions::{ApiVersion, ApiVersionsResponse};
+use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse};
+use klamm_protocol::messages::list_offsets::ListOffsetsRequest;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+use super::*;
+use crate::peers::{Channel, Peer, PeerRequest, PeerResponse};
+
+const WITHIN: Duration = Duration::from_secs(8);
+const FETCH_VERSION: i16 = 15;
+
+/// The other node, which serves only Fetch. Its stream takes a few bytes at a time.
+struct Node(DuplexStream);
+
+impl Node {
+    async fn greeted() -> (Node, PeerConnection) {
+        let (ours, theirs) = duplex(16);
+        let mut node = Node(theirs);
+        let versions = ApiVersionsResponse {
+            api_keys: vec![ApiVersion {
+                api_key: 1,
+                min_version: FETCH_VERSION,
+                max_version: FETCH_VERSION,
+            }],
+            ..Default::default()
+        };
+        let (connection, ()) = tokio::join!(PeerConnection::greet(Box::new(ours), None), async {
+            let response = encode_response(18, 4, node.receive().await, &versions).unwrap();
+            node.0.write_all(&response.concat()).await.unwrap();
+        });
+        (node, connection.unwrap())
+    }
+
+    /// Returns the correlation id of the next request.
+    async fn receive(&mut self) -> i32 {
+        let mut request = vec![0; self.0.read_u32().await.unwrap() as usize];
+        self.0.read_exact(&mut request).await.unwrap();
+        (&request[4..]).get_i32()
+    }
+
+    /// Responds with the correlation id as the session id, and pauses before each byte.
+    async fn respond(&mut self, correlation_id: i32, pause: Duration) {
+        let body = FetchResponse {
+            session_id: correlation_id,
+            ..Default::default()
+        };
+        for byte in encode_response(1, FETCH_VERSION, correlation_id, &body)
+            .unwrap()
+            .concat()
+        {
+            sleep(pause).await;
+            self.0.write_u8(byte).await.unwrap();
+        }
+    }
+
+    /// Serves one request, and then stays silent.
+    async fn serve_one(mut self, pause: Duration) {
+        let correlation_id = self.receive().await;
+        self.respond(correlation_id, pause).await;
+        let _ = tokio::io::copy(&mut self.0, &mut tokio::io::sink()).await;
+    }
+}
+
+fn fetch(channel: Channel, id: u64) -> PeerCall {
+    PeerCall {
+        to: Peer {
+            id: BrokerId(2),
+            host: "node".into(),
+            port: 1,
+        },
+        channel,
+        id,
+        timeout_ms: 0,
+        request: PeerRequest::Fetch(FetchRequest::default()),
+    }
+}
+
+async fn time_to_silence(connection: &mut PeerConnection) -> Duration {
+    let began = Instant::now();
+    let error = connection.next_reply().await.unwrap_err();
+    assert!(
+        matches!(error, ConnectionError::Silent { what: "Fetch", .. }),
+        "{error}"
+    );
+    began.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn responses_that_came_before_the_end_count_and_the_other_requests_fail_in_order() {
+    let (mut node, mut connection) = Node::greeted().await;
+    (10..14).for_each(|id| connection.send(fetch(Channel::Replica, id), WITHIN));
+    tokio::spawn(async move {
+        let sent = [node.receive().await, node.receive().await, node.receive().await];
+        for correlation_id in &sent[..2] {
+            node.respond(*correlation_id, Duration::ZERO).await;
+        }
+    });
+    for (id, session_id) in [(10, 1), (11, 2)] {
+        let reply = connection.next_reply().await.unwrap();
+        assert_eq!(reply.id, id);
+        assert!(matches!(reply.answer, Ok(PeerResponse::Fetch(body)) if body.session_id == session_id));
+    }
+    let error = connection.next_reply().await.unwrap_err();
+    let failed = connection.fail(error);
+    assert_eq!(Vec::from_iter(failed.iter().map(|reply| reply.id)), [12, 13]);
+    assert!(failed.iter().all(|reply| reply.answer.is_err()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_may_take_any_time_while_bytes_arrive() {
+    // The timer runs on for the next request, or has stopped by then.
+    for idle in [Duration::ZERO, WITHIN] {
+        let (node, mut connection) = Node::greeted().await;
+        tokio::spawn(node.serve_one(WITHIN * 7 / 8));
+        connection.send(fetch(Channel::Replica, 1), WITHIN);
+        assert!(connection.next_reply().await.is_ok());
+        sleep(idle).await;
+        connection.send(fetch(Channel::Replica, 2), WITHIN);
+        let waited = time_to_silence(&mut connection).await;
+        assert!((WITHIN..=WITHIN * 5 / 4).contains(&waited), "{waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_other_response_has_to_be_whole_in_time() {
+    let (node, mut connection) = Node::greeted().await;
+    tokio::spawn(node.serve_one(WITHIN * 3 / 8));
+    connection.send(fetch(Channel::Coordinator, 1), WITHIN);
+    assert_eq!(time_to_silence(&mut connection).await, WITHIN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_this_process_is_no_silence() {
+    let (_node, mut connection) = Node::greeted().await;
+    connection.send(fetch(Channel::Quorum, 1), WITHIN);
+    assert!(timeout(WITHIN / 8, connection.next_reply()).await.is_err());
+    tokio::time::advance(10 * WITHIN).await;
+    assert!(time_to_silence(&mut connection).await >= WITHIN * 3 / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_the_node_does_not_serve_fails_in_its_turn() {
+    let (node, mut connection) = Node::greeted().await;
+    tokio::spawn(node.serve_one(Duration::ZERO));
+    let request = PeerRequest::ListOffsets(ListOffsetsRequest::default());
+    connection.send(fetch(Channel::Replica, 1), WITHIN);
+    connection.send(
+        PeerCall {
+            request,
+            ..fetch(Channel::Replica, 2)
+        },
+        WITHIN,
+    );
+    assert_eq!(connection.next_reply().await.unwrap().id, 1);
+    assert!(matches!(
+        connection.next_reply().await,
+        Err(ConnectionError::NotServed { .. })
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_lasts_until_the_node_closes_it() {
+    let (node, mut connection) = Node::greeted().await;
+    assert!(timeout(10 * WITHIN, connection.next_reply()).await.is_err());
+    assert!(!connection.is_broken());
+    drop(node);
+    assert!(connection.is_broken());
+}
