@@ -32,7 +32,6 @@ use super::spans::Spans;
 use super::time_slice::TimeSlice;
 use super::work_queue::WorkQueue;
 use crate::config::BrokerConfig;
-use crate::connection::pipeline::record_bytes;
 use crate::connection::{Metadata, Splitter};
 use crate::loggers::Loggers;
 use crate::router::{Inbound, Outbound, Response, served};
@@ -43,9 +42,6 @@ use crate::{
 
 /// Events that take this long are logged at the level debug: other clients wait for them.
 const LONG_EVENT_MS: u64 = 5;
-
-/// Sending this many bytes of records takes about as long as waking another thread.
-const SHORT_RESPONSE_BYTES: usize = 32 << 10;
 
 /// What an event is called in the log.
 fn kind_of(event: &Event) -> &'static str {
@@ -356,6 +352,7 @@ impl Driver {
         let _ = registered.wait_for(|registered| *registered).await;
     }
 
+    #[cold]
     fn note_end(&self, end: Result<(), String>) {
         // Only the first end counts.
         self.end
@@ -392,8 +389,6 @@ struct DriverThread<'a> {
     is_held: bool,
     /// The responses for `acks=1` so far. Those for the followers may come later in the same run.
     leader_acks: HeldResponses,
-    /// Another connection that has got a short response. It can wake the next one.
-    woken: Option<Arc<Mailbox>>,
 }
 
 impl<'a> DriverThread<'a> {
@@ -407,7 +402,6 @@ impl<'a> DriverThread<'a> {
             left: None,
             is_held: false,
             leader_acks: HeldResponses::default(),
-            woken: None,
         }
     }
 
@@ -423,31 +417,6 @@ impl<'a> DriverThread<'a> {
         self.driver
             .follower_sends
             .hold(std::mem::take(&mut self.leader_acks));
-    }
-
-    /// Delivers a response. A record often ends two waits at once: those of its followers, and then those of its producer
-    /// and its consumer. One thread serves such a pair.
-    fn respond(&mut self, id: RequestId, response: Outbound) {
-        if let Some((_, own)) = self.own.filter(|(own, _)| *own == id.connection) {
-            return own.respond(id.sequence, Some(response));
-        }
-        let latest = self.latest.take_if(|(latest, _)| *latest == id.connection);
-        let latest = latest.map(|(_, mailbox)| mailbox);
-        let Some(mailbox) = latest.or_else(|| self.driver.mailboxes.get(id.connection)) else {
-            return;
-        };
-        match self.woken.take() {
-            Some(first) => mailbox.respond_after(&first, id.sequence, response),
-            None => {
-                let is_short = match &response.response {
-                    Response::Produce(_) => true,
-                    Response::Fetch(fetch) => record_bytes(fetch) <= SHORT_RESPONSE_BYTES,
-                    _ => false,
-                };
-                mailbox.respond(id.sequence, Some(response));
-                self.woken = is_short.then_some(mailbox);
-            }
-        }
     }
 
     /// Delivers a response, or keeps it until the followers have theirs.
@@ -604,7 +573,9 @@ impl RoutingDriver for DriverThread<'_> {
             {
                 self.respond_after_followers(id, response)
             }
-            Effect::Answer(id, response) => self.respond(id, response),
+            Effect::Answer(id, response) => {
+                self.with_mailbox(id.connection, |to| to.respond(id.sequence, Some(response)))
+            }
             Effect::NoAnswer(id) => self.with_mailbox(id.connection, |to| to.respond(id.sequence, None)),
             Effect::Reached(id, stage) => self.with_mailbox(id.connection, |to| to.reach(id.sequence, stage)),
             Effect::Throttle(connection, until_ms) => {

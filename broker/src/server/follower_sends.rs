@@ -172,7 +172,7 @@ mod tests {
         let mut held = HeldResponses::default();
         held.push(Arc::clone(&producer), 0, response);
         sends.hold(held);
-        move || !producer.take(false, |_, _, _| {}).0.is_empty()
+        move || producer.take(false, |_, _, _| {}).0.is_some()
     }
 
     fn take_turn(sends: &FollowerSends, id: ConnectionId) {

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use tokio::sync::Notify;
 
 use super::clock::Clock;
 use super::closing::DisconnectReason;
@@ -96,42 +95,17 @@ pub(super) struct Mailbox {
     pub(super) wants_leader_acks: AtomicBool,
 }
 
+/// Responses by the sequence of their requests.
+pub(super) type Responses = SmallList<(u64, Option<Outbound>)>;
+
 #[derive(Default)]
 struct MailboxContent {
-    responses: SmallList<(u64, Option<Outbound>)>,
+    responses: Option<Responses>,
     /// The times at which requests reached each stage. The connection usually reads them with the next response.
     stages: SmallVec<(u64, ProduceStage, Instant), 2>,
     /// Whether the connection is woken for [`ProduceStage::Written`], to free the memory of a request.
     awaits_writes: bool,
     closing: Option<DisconnectReason>,
-    task: TaskState,
-}
-
-/// What the connection's task does.
-#[derive(Default)]
-enum TaskState {
-    /// It works, or waits for a permit.
-    #[default]
-    Busy,
-    /// A response would wake it.
-    Waiting,
-    /// A response has woken it. When it runs, it wakes this connection first.
-    Woken { successor: Option<Arc<Notify>> },
-}
-
-/// Lasts while a connection's task waits for responses.
-pub(super) struct ResponseWait<'a>(&'a Mailbox);
-
-impl Drop for ResponseWait<'_> {
-    fn drop(&mut self) {
-        let task = std::mem::take(&mut lock(&self.0.content).task);
-        if let TaskState::Woken {
-            successor: Some(successor),
-        } = task
-        {
-            successor.notify_one();
-        }
-    }
 }
 
 impl Mailbox {
@@ -141,45 +115,24 @@ impl Mailbox {
         &self,
         awaits_writes: bool,
         mut reached: impl FnMut(u64, ProduceStage, Instant),
-    ) -> (SmallList<(u64, Option<Outbound>)>, Option<DisconnectReason>) {
+    ) -> (Option<Responses>, Option<DisconnectReason>) {
         let mut content = lock(&self.content);
         content.awaits_writes = awaits_writes;
         for (sequence, stage, at) in std::mem::take(&mut content.stages) {
             reached(sequence, stage, at);
         }
-        (std::mem::take(&mut content.responses), content.closing.take())
+        (content.responses.take(), content.closing.take())
     }
 
     pub(super) fn respond(&self, sequence: u64, response: Option<Outbound>) {
-        let mut content = lock(&self.content);
-        content.responses.push((sequence, response));
-        if matches!(content.task, TaskState::Waiting) {
-            content.task = TaskState::Woken { successor: None };
-        }
-        drop(content);
+        lock(&self.content)
+            .responses
+            .get_or_insert_default()
+            .push((sequence, response));
         self.waiter.wake.notify_one();
     }
 
-    /// Like [`Mailbox::respond`], but leaves the wake-up to `first` if that is about to run. Tokio keeps one woken task on
-    /// the waker's thread, and wakes another thread for the second, which costs more than a short response.
-    pub(super) fn respond_after(&self, first: &Mailbox, sequence: u64, response: Outbound) {
-        lock(&self.content).responses.push((sequence, Some(response)));
-        if let TaskState::Woken {
-            successor: free @ None,
-        } = &mut lock(&first.content).task
-        {
-            *free = Some(Arc::clone(&self.waiter.wake));
-            return;
-        }
-        self.waiter.wake.notify_one();
-    }
-
-    /// Drop the result as soon as the task is woken.
-    pub(super) fn begin_wait(&self) -> ResponseWait<'_> {
-        lock(&self.content).task = TaskState::Waiting;
-        ResponseWait(self)
-    }
-
+    #[cold]
     pub(super) fn close(&self, reason: impl Into<DisconnectReason>) {
         lock(&self.content).closing = Some(reason.into());
         self.waiter.wake.notify_one();
@@ -195,6 +148,7 @@ impl Mailbox {
         }
     }
 
+    #[cold]
     pub(super) fn hold_until(&self, until_ms: u64) {
         self.held_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
@@ -205,52 +159,5 @@ impl Mailbox {
         // Few connections are throttled; the others need not read the clock.
         let left_ms = (until_ms > 0).then(|| until_ms.saturating_sub(clock.elapsed_ms()));
         left_ms.filter(|left| *left > 0).map(Duration::from_millis)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Waker};
-
-    use super::*;
-    use crate::router::Response;
-
-    fn response() -> Outbound {
-        Outbound {
-            version: 0,
-            correlation_id: 0,
-            response: Response::Produce(Default::default()),
-        }
-    }
-
-    fn is_woken(mailbox: &Mailbox) -> bool {
-        let woken = pin!(mailbox.waiter.wake.notified());
-        woken.poll(&mut Context::from_waker(Waker::noop())).is_ready()
-    }
-
-    #[test]
-    fn a_woken_connection_wakes_one_other_when_its_wait_ends() {
-        let [first, second, third] = [(); 3].map(|()| Mailbox::default());
-        let wait = first.begin_wait();
-        first.respond(0, None);
-        second.respond_after(&first, 0, response());
-        third.respond_after(&first, 0, response());
-        assert_eq!([&first, &second, &third].map(is_woken), [true, false, true]);
-        drop(wait);
-        assert!(is_woken(&second));
-        assert_eq!(second.take(false, |_, _, _| ()).0.len(), 1);
-    }
-
-    #[test]
-    fn no_wake_up_is_left_to_a_connection_that_is_busy_or_waits_again() {
-        let [first, second] = [(); 2].map(|()| Mailbox::default());
-        first.respond(0, None);
-        second.respond_after(&first, 0, response());
-        assert!(is_woken(&second));
-
-        let _next_wait = first.begin_wait();
-        second.respond_after(&first, 1, response());
-        assert!(is_woken(&second));
     }
 }

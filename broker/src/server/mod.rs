@@ -42,6 +42,7 @@ mod memory;
 mod meters;
 mod node_dialers;
 mod observer;
+mod paired;
 mod peers;
 mod quorum_queues;
 mod quorum_thread;

@@ -6,9 +6,10 @@
 mod follower;
 mod submit;
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,9 +29,10 @@ use super::io_queues::WriterSet;
 use super::lock::lock;
 use super::login::{RenewableLogin, with_login_context};
 use super::long_work;
-use super::mailboxes::Mailbox;
+use super::mailboxes::{Mailbox, Responses};
 use super::memory::MemoryCharge;
 use super::meters::RequestTiming;
+use super::paired;
 use super::relay::Relay;
 use super::responses::ResponseWriter;
 use super::shared::{ListenerBudgets, ServerState};
@@ -140,6 +142,7 @@ fn software_label(name: &Str, version: &Str) -> Option<Box<str>> {
 }
 
 /// Tells the state machines which client a connection belongs to.
+#[cold]
 fn introduce(
     driver: &Arc<Driver>,
     port: &ListenerBudgets,
@@ -216,14 +219,14 @@ impl Session {
 
     /// Serves the connection until it ends.
     pub(super) async fn serve(&mut self) {
-        let close_reason = self.run().await;
+        let close_reason = paired::run(pin!(self.run())).await;
         self.stream.close();
         let software = self.software.as_deref();
         self.shared.disconnects.note(self.peer, software, &close_reason);
     }
 
     async fn run(&mut self) -> DisconnectReason {
-        let mut sleep = std::pin::pin!(tokio::time::sleep(SLEEP_MAX));
+        let mut sleep = pin!(tokio::time::sleep(SLEEP_MAX));
         let (port, waiter) = (Arc::clone(&self.port), PermitWaiter::clone(&self.mailbox.waiter));
         // Others wait for a long response, so its chunks do not queue behind the other work of its account.
         let urgent = PermitWaiter {
@@ -333,10 +336,8 @@ impl Session {
 
     /// Does everything that is possible without waiting.
     fn round(&mut self) -> Result<ReadWait, DisconnectReason> {
-        if let Some((sequence, chunk)) = self.chunk.take().map(|chunk| *chunk) {
-            let mut split = SplitRequests::default();
-            self.submit(sequence, chunk, &mut split);
-            self.send_to_shards(&mut split);
+        if let Some(chunk) = self.chunk.take() {
+            self.submit_chunk(chunk.0, chunk.1);
         }
         let mut progress = self.take_responses()?;
         progress |= self.begin_requests();
@@ -402,6 +403,7 @@ impl Session {
     }
 
     /// Reads no further request.
+    #[cold]
     fn end(&mut self, close_reason: DisconnectReason) {
         self.close_reason = Some(close_reason);
         self.order.drop_queued_fetches();
@@ -432,8 +434,40 @@ impl Session {
                 }
             }
         });
-        let mut progress = !responses.is_empty();
-        let now = Instant::now();
+        let mut progress = responses.is_some();
+        // Most rounds have no response.
+        let now = LazyCell::new(Instant::now);
+        if let Some(responses) = responses {
+            self.note_responses(responses, *now);
+        }
+        while self.writer.waiting() < GATHERED_BYTES_MAX {
+            let Some((_, response)) = self.order.leave() else {
+                break;
+            };
+            progress = true;
+            if let Some(in_flight) = self.in_flight.pop_front() {
+                self.shared.meters.record_sent(&in_flight.timing, *now);
+                self.log_request(&in_flight.timing, *now);
+                self.trace(in_flight, *now);
+            }
+            if let Some(outbound) = &response {
+                self.send(outbound, *now)?;
+                if self.relay.is_some() && relay::is_misrouted(&outbound.response) {
+                    self.end(DisconnectReason::RelayMisrouted);
+                }
+            }
+        }
+        match closing {
+            Some(DisconnectReason::Shutdown) if self.close_reason.is_none() => {
+                self.end(DisconnectReason::Shutdown)
+            }
+            Some(DisconnectReason::Shutdown) | None => {}
+            Some(close_reason) => return Err(close_reason),
+        }
+        Ok(progress)
+    }
+
+    fn note_responses(&mut self, responses: Responses, now: Instant) {
         for (sequence, response) in responses {
             let in_flight = (self.order.place(sequence)).and_then(|place| self.in_flight.get_mut(place));
             if let Some(InFlightRequest { timing, subject, .. }) = in_flight {
@@ -449,31 +483,6 @@ impl Session {
                 self.chunk = Some(Box::new((sequence, chunk)));
             }
         }
-        while self.writer.waiting() < GATHERED_BYTES_MAX {
-            let Some((_, response)) = self.order.leave() else {
-                break;
-            };
-            progress = true;
-            if let Some(in_flight) = self.in_flight.pop_front() {
-                self.shared.meters.record_sent(&in_flight.timing, now);
-                self.log_request(&in_flight.timing, now);
-                self.trace(in_flight, now);
-            }
-            if let Some(outbound) = response {
-                self.send(&outbound)?;
-                if self.relay.is_some() && relay::is_misrouted(&outbound.response) {
-                    self.end(DisconnectReason::RelayMisrouted);
-                }
-            }
-        }
-        match closing {
-            Some(DisconnectReason::Shutdown) if self.close_reason.is_none() => {
-                self.end(DisconnectReason::Shutdown)
-            }
-            Some(DisconnectReason::Shutdown) | None => {}
-            Some(close_reason) => return Err(close_reason),
-        }
-        Ok(progress)
     }
 
     /// Logs a completed request, as Kafka's request logger does, but without its contents: they may be secret.
@@ -513,9 +522,9 @@ impl Session {
         }
     }
 
-    fn send(&mut self, outbound: &Outbound) -> Result<(), DisconnectReason> {
+    fn send(&mut self, outbound: &Outbound, now: Instant) -> Result<(), DisconnectReason> {
         if self.writer.waiting() == 0 {
-            self.timeouts.on_first_response(self.began.elapsed());
+            self.timeouts.on_first_response(now - self.began);
         }
         let response = router::encoded(outbound)?;
         let own_bytes = response.size() - outbound.lent_bytes();
@@ -623,6 +632,7 @@ impl Session {
     }
 
     /// Lets a connection beyond the limits for clients stay, if the brokers' share has capacity.
+    #[cold]
     fn admit_guest(&mut self, origin: ConnectionOrigin) {
         if self.exceeded_limit.is_some()
             && let Ok(permit) = self.shared.gate.enter(origin, &self.shared.driver.config())
@@ -732,16 +742,17 @@ impl Session {
             }
             Err(error) => return Err(error.into()),
         };
-        let now = Instant::now();
-        if !frames.is_empty() {
-            self.timeouts.on_frames(now - self.began);
-        } else if self.reader.arrived() != arrived || wants == ReadWait::Memory {
-            self.timeouts.restart_frame(now - self.began);
-        }
-        let received = !frames.is_empty();
         if wants == ReadWait::Readable && self.reader.is_amid_frame() {
             self.stream.acknowledge();
         }
+        if frames.is_empty() {
+            if self.reader.arrived() != arrived || wants == ReadWait::Memory {
+                self.timeouts.restart_frame(self.began.elapsed());
+            }
+            return Ok(wants);
+        }
+        let now = Instant::now();
+        self.timeouts.on_frames(now - self.began);
         for received in frames {
             self.shared.meters.received(received.frame.len());
             self.in_flight.push_back(InFlightRequest {
@@ -752,7 +763,7 @@ impl Session {
             });
             self.order.receive(received.frame);
         }
-        Ok(if received { ReadWait::Again } else { wants })
+        Ok(ReadWait::Again)
     }
 
     async fn wait(&mut self, wants: ReadWait, mut sleep: Pin<&mut Sleep>) -> Result<(), DisconnectReason> {
@@ -782,7 +793,6 @@ impl Session {
         };
         let wake = &self.mailbox.waiter.wake;
         let stream = &self.stream;
-        let waiting = self.mailbox.begin_wait();
         tokio::select! {
             biased;
             () = wake.notified() => return Ok(()),
@@ -790,11 +800,12 @@ impl Session {
                 Some(interest) => stream.ready(interest).await.map(|_| ()),
                 None => std::future::pending().await,
             }} => return ready.map_err(DisconnectReason::Send),
-            () = sleep => drop(waiting),
+            () = sleep => {}
         }
         self.check_timeouts(&standing)
     }
 
+    #[cold]
     fn check_timeouts(&mut self, standing: &FlowState) -> Result<(), DisconnectReason> {
         Err(
             match self.timeouts.passed(standing, &self.order, self.began.elapsed()) {

@@ -18,6 +18,7 @@ const FOLLOWER_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 impl Session {
     /// Checks the claim to be the follower of a registered broker. Such a guest stays, since clients must not keep
     /// followers out.
+    #[cold]
     pub(super) fn admit_follower(&mut self, claim: &ReplicaState) {
         let (config, image) = (self.shared.driver.config(), self.shared.driver.image());
         let broker = image.broker(BrokerId(claim.replica_id));

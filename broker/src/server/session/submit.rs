@@ -59,12 +59,20 @@ impl Session {
         }
     }
 
+    /// Submits the next chunk of a long request.
+    #[cold]
+    pub(super) fn submit_chunk(&mut self, sequence: u64, chunk: Inbound) {
+        let mut split = SplitRequests::default();
+        self.submit(sequence, chunk, &mut split);
+        self.send_to_shards(&mut split);
+    }
+
     /// Delivers the split requests to their shards.
     pub(super) fn send_to_shards(&mut self, split: &mut SplitRequests) {
-        let SplitRequests {
-            work_queue, places, ..
-        } = std::mem::take(split);
-        let Some(mut work_queue) = work_queue else { return };
+        let Some(mut work_queue) = split.work_queue.take() else {
+            return;
+        };
+        let places = std::mem::take(split).places;
         let (is_held, writers) = self
             .shared
             .driver
