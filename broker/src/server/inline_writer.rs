@@ -4,6 +4,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use klamm_storage::io_queue::IoQueue;
 use tokio::sync::Notify;
@@ -14,16 +15,18 @@ use crate::ConnectionId;
 /// With this much to write, the round is worth its cost without the records of further connections.
 const FULL_ROUND_BYTES: usize = 32 << 10;
 
+/// If another producer calls so soon after a write, further ones are likely to have records ready. After a longer pause
+/// they seldom do, and yielding to them would only poll the sockets and wake a second worker.
+const BUSY_PAUSE: Duration = Duration::from_micros(200);
+
 #[derive(Default)]
 pub(super) struct InlineWriter {
     /// The [`WriterSet`] of writers that have left it a write.
     left: AtomicU64,
     wake: Notify,
     is_writing: AtomicBool,
-    /// The connection that has called last. All connections to other brokers count as one.
+    /// The producer's connection that has called last.
     last_caller: AtomicU64,
-    /// Whether the caller has changed since the last write. Then further connections are likely to have records ready.
-    is_shared: AtomicBool,
 }
 
 impl InlineWriter {
@@ -34,9 +37,8 @@ impl InlineWriter {
     /// Wakes the task for writers that have left it a write.
     pub(super) fn call(&self, writers: WriterSet, caller: Option<ConnectionId>) {
         if writers.any() {
-            let caller = caller.map_or(u64::MAX, |id| id.0);
-            if self.last_caller.swap(caller, Ordering::Relaxed) != caller {
-                self.is_shared.store(true, Ordering::Relaxed);
+            if let Some(caller) = caller {
+                self.last_caller.store(caller.0, Ordering::Relaxed);
             }
             self.left.fetch_or(writers.0, Ordering::Release);
             self.wake.notify_one();
@@ -53,7 +55,7 @@ impl InlineWriter {
     /// This task runs right after the connection that has woken it, on the same thread. One task serves all I/O queues,
     /// so stalled disks can block only one of the threads that serve connections, and no connection's task.
     pub(super) async fn run(&self, disks: &IoQueues) {
-        let mut has_written = false;
+        let (mut has_written, mut previous_caller, mut previous_end) = (false, 0, Instant::now());
         loop {
             let mut called = pin!(self.wake.notified());
             let called = poll_fn(|cx| {
@@ -62,12 +64,14 @@ impl InlineWriter {
                 polled
             });
             called.await;
-            if self.is_shared.load(Ordering::Relaxed) && self.left_bytes(disks) < FULL_ROUND_BYTES {
+            let is_shared = self.last_caller.load(Ordering::Relaxed) != previous_caller
+                && previous_end.elapsed() < BUSY_PAUSE;
+            if is_shared && self.left_bytes(disks) < FULL_ROUND_BYTES {
                 // The connections that are ready append first, so that one round writes for them all.
                 tokio::task::yield_now().await;
-                self.is_shared.store(false, Ordering::Relaxed);
                 has_written = false;
             }
+            previous_caller = self.last_caller.load(Ordering::Relaxed);
             for io_queue in disks.writers(WriterSet(self.left.swap(0, Ordering::Acquire))) {
                 if has_written {
                     // The connection that the last completion woke can run only on this thread, and has not run yet. It
@@ -79,6 +83,7 @@ impl InlineWriter {
                 has_written = io_queue.write_as_stand_in();
                 self.is_writing.store(false, Ordering::Relaxed);
             }
+            previous_end = Instant::now();
         }
     }
 }
