@@ -190,9 +190,7 @@ impl FrameReader {
                 self.stash = stash;
                 Ok(ReadWait::Readable)
             }
-            None if let Some(size) = self.expected_size
-                && !stream.is_encrypted() =>
-            {
+            None if let Some(size) = self.expected_size => {
                 self.read_expected(stream, size, free_slots, frames)
             }
             stash => self.read_scratch(stream, stash, free_slots, frames),

@@ -31,11 +31,6 @@ impl Socket {
         }
     }
 
-    /// Whether reads return decrypted copies.
-    pub(super) fn is_encrypted(&self) -> bool {
-        matches!(self, Socket::Tls(_))
-    }
-
     /// Whether a read may find bytes. It takes no system call.
     pub(super) fn may_have_bytes(&self) -> bool {
         match self {
@@ -82,7 +77,7 @@ impl Socket {
     /// all bytes of the previous call; the next call must then begin with the same bytes.
     pub(super) fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Socket::Tcp(stream) => stream.try_write_vectored(parts),
+            Socket::Tcp(stream) => send(stream, parts, false),
             Socket::Tls(socket) => socket.try_write_vectored(parts),
             Socket::Pipe(stream) => stream.try_write_vectored(parts),
         }
@@ -90,7 +85,7 @@ impl Socket {
 
     /// Whether `sendfile` works on this stream. TLS has to read the bytes.
     pub(super) fn sends_files(&self) -> bool {
-        !self.is_encrypted()
+        !matches!(self, Socket::Tls(_))
     }
 
     /// See [`MappedFile::send`]. Returns `WouldBlock` if the stream accepts nothing.
@@ -104,20 +99,10 @@ impl Socket {
 
     /// Writes bytes that a file's bytes follow at once, so that both can share a packet.
     pub(super) fn try_write_before_file(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        #[cfg(all(target_os = "linux", not(feature = "portable")))]
-        if let Socket::Tcp(stream) = self {
-            use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-            let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-            return stream.try_io(Interest::WRITABLE, || {
-                Ok(sendmsg(
-                    &*stream,
-                    parts,
-                    &mut SendAncillaryBuffer::default(),
-                    flags,
-                )?)
-            });
+        match self {
+            Socket::Tcp(stream) => send(stream, parts, true),
+            _ => self.try_write_vectored(parts),
         }
-        self.try_write_vectored(parts)
     }
 
     /// Acknowledges the received bytes at once (TCP_QUICKACK). Otherwise the kernel waits up to 40 ms for a response to
@@ -138,6 +123,27 @@ impl Socket {
             socket.close();
         }
     }
+}
+
+/// Writes with `sendmsg`, which has a shorter way through the kernel than `writev`. `has_more` holds back a short packet.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(super) fn send(stream: &TcpStream, parts: &[IoSlice<'_>], has_more: bool) -> io::Result<usize> {
+    use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
+    let mut flags = SendFlags::NOSIGNAL;
+    flags.set(SendFlags::MORE, has_more);
+    stream.try_io(Interest::WRITABLE, || {
+        Ok(sendmsg(
+            stream,
+            parts,
+            &mut SendAncillaryBuffer::default(),
+            flags,
+        )?)
+    })
+}
+
+#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
+pub(super) fn send(stream: &TcpStream, parts: &[IoSlice<'_>], _has_more: bool) -> io::Result<usize> {
+    stream.try_write_vectored(parts)
 }
 
 /// A read that does not fill the buffer has emptied the socket. Clearing tokio's readiness saves a read that

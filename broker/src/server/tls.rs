@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use super::closing::DisconnectReason;
 use super::login_limits::LoginPermit;
-use super::socket::read_until_empty;
+use super::socket::{read_until_empty, send};
 
 /// The maximum number of bytes that are encrypted before the socket accepts them.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -47,7 +47,7 @@ impl Write for RawStream<'_> {
     }
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(parts)
+        send(self.0, parts, false)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -180,10 +180,10 @@ impl TlsSocket {
         !self.unread.is_empty() || !self.tls.wants_read()
     }
 
-    /// Returns the bytes of as many records as have been read from the socket, and as fit.
+    /// Returns the bytes of as many records as have arrived, and as fit.
     pub(super) fn try_read_buf(&mut self, buffer: &mut impl BufMut) -> io::Result<usize> {
         let mut all = 0;
-        while buffer.has_remaining_mut() && (all == 0 || self.has_buffered()) {
+        while buffer.has_remaining_mut() {
             match self.fill() {
                 Ok(true) => {}
                 Err(error) if all == 0 || error.kind() == io::ErrorKind::InvalidData => return Err(error),
