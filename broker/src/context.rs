@@ -368,6 +368,7 @@ impl Context {
 
     /// Sends a control event to the control plane. If the control plane itself has called a shard's code, it handles
     /// that within the same event.
+    #[cold]
     pub fn emit(&mut self, control_event: impl Into<ControlEvent>) {
         self.control_events.push_back(control_event.into());
     }

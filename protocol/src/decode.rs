@@ -1,5 +1,7 @@
 //! [`Decoder`]: reads untrusted bytes within limits.
 
+use std::hint::cold_path;
+
 use bytes::Bytes;
 
 use crate::{Records, Str, Uuid};
@@ -221,6 +223,7 @@ impl Decoder {
         let at = self.at;
         let too_long = |length: i64| length > Str::MAX_BYTES as i64;
         if too_long(length) {
+            cold_path();
             return Err(DecodeError::Length { at, length });
         }
         let Some(text) = self.take_nullable(length)?.map(Str::from_utf8_lossy) else {
@@ -229,6 +232,7 @@ impl Decoder {
         // A replaced byte becomes three bytes.
         let (length, growth) = (text.len() as i64, text.len() - (self.at - at));
         if too_long(length) || growth > self.growth_left {
+            cold_path();
             return Err(DecodeError::Length { at, length });
         }
         self.growth_left -= growth;
@@ -281,6 +285,7 @@ impl Decoder {
         }
         let count = self.checked_length(length)?;
         if count > Decoder::MAX_ELEMENTS.min(self.elements_left) {
+            cold_path();
             return Err(DecodeError::Length { at: self.at, length });
         }
         self.elements_left -= count;
@@ -305,6 +310,7 @@ impl Decoder {
     pub fn tag_count(&mut self) -> Result<u32, DecodeError> {
         let count = self.unsigned_varint()?;
         if count > Decoder::MAX_TAGGED_FIELDS {
+            cold_path();
             return Err(DecodeError::Length {
                 at: self.at,
                 length: i64::from(count),
@@ -346,6 +352,7 @@ impl Decoder {
 
     fn array_of<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let Some(bytes) = self.bytes[self.at..].first_chunk::<N>() else {
+            cold_path();
             return Err(DecodeError::Truncated {
                 at: self.at,
                 needed: N,
@@ -386,9 +393,11 @@ impl Decoder {
     /// Checks that a length is not larger than the rest of the input.
     fn checked_length(&self, length: i64) -> Result<usize, DecodeError> {
         let Ok(length) = usize::try_from(length) else {
+            cold_path();
             return Err(DecodeError::Length { at: self.at, length });
         };
         if length > self.remaining() {
+            cold_path();
             return Err(DecodeError::Truncated {
                 at: self.at,
                 needed: length,

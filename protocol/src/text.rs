@@ -29,6 +29,9 @@ impl Str {
     /// Makes text from bytes. As in Java, invalid UTF-8 becomes `U+FFFD`, so that clients with Latin-1 names
     /// can be served.
     pub fn from_utf8_lossy(bytes: Bytes) -> Str {
+        if bytes.is_ascii() {
+            return Str(bytes);
+        }
         match String::from_utf8_lossy(&bytes) {
             std::borrow::Cow::Borrowed(_) => Str(bytes),
             std::borrow::Cow::Owned(text) => Str::from(text),

@@ -6,8 +6,23 @@ use std::str::FromStr;
 /// 16 bytes that identify a topic, a log directory or an incarnation of a broker.
 ///
 /// The text format is that of `org.apache.kafka.common.Uuid`: 22 characters of url-safe base64 without padding.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Uuid(pub [u8; 16]);
+
+// The order of the bytes, in a few instructions: each lookup of a partition compares ids.
+impl Ord for Uuid {
+    #[inline]
+    fn cmp(&self, other: &Uuid) -> std::cmp::Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for Uuid {
+    #[inline]
+    fn partial_cmp(&self, other: &Uuid) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const TEXT_LENGTH: usize = 22;

@@ -74,6 +74,7 @@ pub(crate) fn put_offset(out: &mut Vec<u8>, base_offset: i64, entry: OffsetEntry
 
 /// Appends a time entry to `out`.
 pub(crate) fn put_time(out: &mut Vec<u8>, base_offset: i64, entry: TimestampOffset) {
+    out.reserve(TIME_ENTRY as usize);
     out.extend(entry.ms.to_be_bytes());
     out.extend(relative(base_offset, entry.offset).to_be_bytes());
 }

@@ -145,6 +145,7 @@ impl Segment {
     }
 
     /// Makes the files that every segment has.
+    #[cold]
     pub(crate) fn create(&self, fs: &dyn Fs) -> io::Result<()> {
         for file in [&self.log, &self.index, &self.time_index] {
             file.open(fs, Mode::Create)?;

@@ -474,6 +474,7 @@ fn is_too_large(produced: &ProducedRecords, most_bytes: usize) -> bool {
     }
 }
 
+#[cold]
 fn refuse_all(call: &mut PendingProduce, code: ErrorCode) {
     for partition in call.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         partition.batch = Err(code.into());

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::Splitter;
 use super::pipeline::{self, FetchPipeline};
 use crate::limits::IN_FLIGHT_MAX;
 use crate::router::chunks::{self, ChunkedRequest};
@@ -162,6 +163,9 @@ impl Connection {
             }
         }
         self.pipeline = is_interruptible.then(Box::default);
+        if Splitter::takes(&inbound) {
+            return inbound;
+        }
         let (first, left) = chunks::cut(inbound);
         if let Some(PendingRequest {
             state: State::Begun(chunks),

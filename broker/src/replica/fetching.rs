@@ -77,6 +77,7 @@ impl ReplicaFetchers {
     }
 
     /// Stops fetching a partition that this broker now leads, or no longer has.
+    #[cold]
     pub fn stop(&mut self, key: LogKey) {
         self.follow(key, NO_LEADER, -1);
     }
@@ -266,6 +267,7 @@ impl ReplicaShard {
 
     /// Handles a response of a pipeline for one partition, and returns the end of the records that it has appended. The
     /// leader goes on after them. So unless the log has taken them all, the partition has to restart.
+    #[inline(never)]
     fn take_pipelined(
         &mut self,
         cx: &mut Context,
@@ -534,6 +536,7 @@ impl ReplicaShard {
 
 /// How many of these batches a follower may write into the reserve of its full disk: those of coordinators, and
 /// transaction markers.
+#[cold]
 fn count_for_reserve(space_state: SpaceState, partition: &Partition, batches: &[Batch]) -> usize {
     match space_state {
         SpaceState::Exhausted => 0,

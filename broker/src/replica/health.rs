@@ -67,6 +67,7 @@ impl HealthCounters {
     }
 
     /// Records whether a follower has refused the truncation that its leader's response requires.
+    #[cold]
     pub fn on_truncation(
         &mut self,
         key: LogKey,

@@ -157,6 +157,7 @@ impl Partition {
     /// Decides how a log with a hole goes on, from the leader's response `data` to a fetch at
     /// [`LogIntegrity::copies_from`]. It follows again if the leader lacks the same first segments. Otherwise
     /// [`LogIntegrity::copy_keeps_old`] is set once the leader's log can be copied beside this one.
+    #[cold]
     pub(super) fn plan_copy(
         &mut self,
         data: &PartitionData,
@@ -212,6 +213,7 @@ impl Partition {
 
     /// Called when the batches after `epoch` turn out to have a corrupt leader epoch. They may be committed, so the log
     /// counts as incomplete, and keeps them until the controller has stopped relying on it.
+    #[cold]
     pub(super) fn on_wrong_epoch(&mut self, epoch: i32) {
         tracing::warn!(target: LOG_TARGET,
             topic = &*self.topic,
@@ -271,6 +273,7 @@ impl Partition {
     ///
     /// Every clean election keeps what is committed. So a leader whose epoch ends below this high watermark has lost
     /// records, or was elected uncleanly.
+    #[cold]
     pub(super) fn truncation_refusal(
         &self,
         state: &PartitionState,

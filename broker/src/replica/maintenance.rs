@@ -167,6 +167,7 @@ impl Partition {
 
     /// Called after records were deleted. Schedules a sync and a checkpoint: the checkpoint can have the new log start
     /// offset only once that is durable.
+    #[cold]
     pub(super) fn on_deleted(&mut self, cx: &mut Context, key: LogKey) {
         self.flush_within(cx, key, DELETED_FLUSH_MS);
         cx.emit(ReplicaEvent::CheckpointDue);

@@ -58,6 +58,7 @@ impl Partition {
 
     /// Called while this follower copies from a leader that lacks the records from `start` on. It then lacks them too, and
     /// must not take its own start for the partition's when it leads.
+    #[cold]
     pub(super) fn inherit_missing_start(&mut self, start: i64, jobs: &mut Vec<IoJob>) {
         if self.log.missing_start().is_none() {
             // A compacted log has a missing start only if all replicas have lost it.

@@ -177,6 +177,7 @@ impl ReplicaShard {
 
     /// Makes a request wait until each of these [unopened](Self::unopened) logs is open or cannot be opened, or until
     /// the timeout.
+    #[cold]
     pub fn wait_until_open(
         &mut self,
         cx: &mut Context,

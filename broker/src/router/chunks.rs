@@ -36,6 +36,7 @@ struct JoinedResponse {
 }
 
 /// Splits a request if it is long: returns its first chunk, and the others.
+#[inline(never)]
 pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<ChunkedRequest>) {
     let Inbound {
         header,

@@ -288,14 +288,17 @@ macro_rules! acknowledged {
 
 acknowledged! { share_fetch share_acknowledge }
 
+/// Whether the partitions ascend from one of them on, as librdkafka names them. Then none is repeated.
+fn is_rotated(topic: &fetch::FetchTopic) -> bool {
+    let indexes = topic.partitions.iter().map(|partition| partition.partition);
+    let neighbours = indexes.clone().zip(indexes.cycle().skip(1));
+    neighbours.filter(|(one, next)| one >= next).count() <= 1
+}
+
 /// Merges the repeated partitions of a Fetch: each keeps its first position and its last value. The entries of a topic
 /// stay apart, as the order of all partitions decides which of them get records when the response is full.
 fn join_fetched(topics: &mut Vec<fetch::FetchTopic>) {
-    if let [topic] = &topics[..]
-        && topic
-            .partitions
-            .is_sorted_by(|one, next| one.partition < next.partition)
-    {
+    if topics.len() <= 1 && topics.iter().all(is_rotated) {
         return;
     }
     // Topics get numbers, so that a long name is not compared for each of its partitions.

@@ -248,10 +248,15 @@ served! {
 
 /// The row of an API, if it is supported.
 pub fn served(key: i16) -> Option<&'static SupportedApi> {
-    SERVED
-        .binary_search_by_key(&key, |row| row.key)
-        .ok()
-        .map(|at| &SERVED[at])
+    row_of(key).map(|row| &SERVED[row])
+}
+
+/// The index of an API in [`SERVED`].
+pub(crate) fn row_of(key: i16) -> Option<usize> {
+    // Produce and Fetch need no search.
+    let first = usize::try_from(key).ok();
+    let first = first.filter(|row| SERVED.get(*row).is_some_and(|api| api.key == key));
+    first.or_else(|| SERVED.binary_search_by_key(&key, |api| api.key).ok())
 }
 
 /// A request on its way to the state machine.
@@ -443,9 +448,10 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
         bytes: frame.len(),
         busy_us: 0,
     };
-    if let (Some(row), [_, _, _, _, c0, c1, c2, c3, ..]) = (served(API_VERSIONS), frame.as_ref())
+    let is_offered = served(key).is_some_and(|row| (row.min..=row.max).contains(&version));
+    if let [_, _, _, _, c0, c1, c2, c3, ..] = frame.as_ref()
         && key == API_VERSIONS
-        && !(row.min..=row.max).contains(&version)
+        && !is_offered
     {
         // The layout after the correlation id is unknown in this version.
         let correlation_id = i32::from_be_bytes([*c0, *c1, *c2, *c3]);
@@ -465,7 +471,6 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
     if cost.bytes > SHARED_TEXTS_BYTES_MAX {
         input.copy_texts();
     }
-    let is_offered = served(key).is_some_and(|row| (row.min..=row.max).contains(&version));
     if !is_offered && (key, version) != UNRELEASED {
         // Headers of version 1 and above begin alike.
         let header = RequestHeader::decode_version(&mut input, 1);

@@ -57,6 +57,7 @@ impl ProduceCall {
         })
     }
 
+    #[cold]
     pub(crate) fn refuse_all(&mut self, code: ErrorCode) {
         for partition in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             partition.batch = Err(code.into());

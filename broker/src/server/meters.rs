@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::lock::lock;
 use super::spans::PARTS;
 use crate::ProduceStage;
-use crate::router::{Response, SERVED};
+use crate::router::{Response, SERVED, row_of};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
 pub const BOUNDS_US: [u64; 14] = [
@@ -91,8 +91,7 @@ impl RequestTiming {
 
     /// Notes that a state machine gets the request.
     pub(super) fn begin(&mut self, key: i16, now: Instant) {
-        let row = SERVED.binary_search_by_key(&key, |row| row.key).ok();
-        self.row = row.and_then(|row| u16::try_from(row).ok());
+        self.row = row_of(key).and_then(|row| u16::try_from(row).ok());
         self.begun_us = self.since(now);
         self.responded_us = self.begun_us;
     }
@@ -167,17 +166,14 @@ impl Meters {
     /// Counts the errors in a response.
     pub(super) fn note_errors(&self, timing: &RequestTiming, response: &Response) {
         let Some(row) = timing.row else { return };
-        let mut found: BTreeMap<(usize, ErrorCode), u64> = BTreeMap::new();
-        response.errors(&mut |code| *found.entry((usize::from(row), code)).or_default() += 1);
-        if !found.is_empty() {
-            let mut errors = lock(&self.errors);
-            for (key, count) in found {
-                *errors.entry(key).or_default() += count;
-                if key.1 == ErrorCode::OFFSET_OUT_OF_RANGE {
-                    self.out_of_range.notify_one();
-                }
+        let mut errors = None;
+        response.errors(&mut |code| {
+            let errors = errors.get_or_insert_with(|| lock(&self.errors));
+            *errors.entry((usize::from(row), code)).or_default() += 1;
+            if code == ErrorCode::OFFSET_OUT_OF_RANGE {
+                self.out_of_range.notify_one();
             }
-        }
+        });
     }
 
     pub(super) fn received(&self, bytes: usize) {

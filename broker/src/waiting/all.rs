@@ -147,6 +147,7 @@ impl WaitForAll {
     }
 
     /// The records of `key` from `offset` on are lost: fails the waiters for them.
+    #[cold]
     pub fn fail_from(&mut self, key: LogKey, offset: i64, code: ErrorCode) -> SmallList<CompletedWait> {
         let from = offset.saturating_add(1);
         let written = (WaitTarget::Written(from), WaitTarget::Written(i64::MAX));
@@ -163,6 +164,9 @@ impl WaitForAll {
         (from, to): (WaitTarget, WaitTarget),
         code: Option<ErrorCode>,
     ) -> SmallList<CompletedWait> {
+        if self.entries.is_empty() {
+            return SmallList::new();
+        }
         let range = ((key, from), WaitId::MIN)..=((key, to), WaitId::MAX);
         let mut ready = SmallList::new();
         for (_, id) in self.by_level.extract_if(range, |_| true) {

@@ -66,7 +66,6 @@ enum Watcher {
 }
 
 const FIRST: Watcher = Watcher::Entry(WaitId::MIN);
-const LAST: Watcher = Watcher::Session(i32::MAX);
 
 /// The [`Watched::Kept`] partitions of a connection.
 #[derive(Default)]
@@ -217,6 +216,7 @@ impl<T> WaitForBytes<T> {
         true
     }
 
+    #[cold]
     fn forget_kept_keys(&mut self, connection: ConnectionId) {
         let kept = self.kept.remove(&connection).unwrap_or_default();
         self.kept_key_count -= kept.keys.len();
@@ -320,7 +320,10 @@ impl<T> WaitForBytes<T> {
     }
 
     fn of_key(&self, key: LogKey) -> SmallVec<WaitId, 4> {
-        let watchers = self.by_key.range((key, FIRST)..=(key, LAST));
+        let watchers = self
+            .by_key
+            .range((key, FIRST)..)
+            .take_while(|(watched, _)| *watched == key);
         let waits = watchers.filter_map(|(_, watcher)| match watcher {
             Watcher::Entry(id) => Some(*id),
             Watcher::Connection(connection) => self.kept[connection].entry,

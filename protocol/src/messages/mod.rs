@@ -121,6 +121,13 @@ pub struct Api {
 
 /// The API with a key, also one that only nodes speak with each other.
 pub fn api(key: i16) -> Option<&'static Api> {
+    // Kafka's first keys have no gaps.
+    if let Some(api) = APIS
+        .get(usize::from(key.cast_unsigned()))
+        .filter(|api| api.key == key)
+    {
+        return Some(api);
+    }
     let apis = if key < nodes::APIS[0].key {
         APIS
     } else {

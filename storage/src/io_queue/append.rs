@@ -177,6 +177,7 @@ fn write(fs: &dyn Fs, segment: &Segment, appends: &mut [AppendJob]) -> io::Resul
 
 /// A power cut may lose the end of a segment and keep the next one. In a log that may have gaps, recovery could not tell
 /// that from a compaction. So there, a segment is durable before the next one exists.
+#[cold]
 fn sync_if_gaps_are_allowed(
     fs: &dyn Fs,
     segment: &Segment,
@@ -195,6 +196,7 @@ fn sync_if_gaps_are_allowed(
 
 /// Another replica has compacted its log. Without this mark, the next start after a crash would truncate the
 /// log at the gap, unless its topic is still compacted.
+#[cold]
 fn allow_gaps(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
     let mark = directory.join(COMPACTED_FILE);
     if !fs.exists(&mark)? {

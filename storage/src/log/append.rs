@@ -354,6 +354,7 @@ impl Log {
     }
 
     /// Seals the active segment with the last job for it, and begins another.
+    #[cold]
     pub(super) fn roll(
         &mut self,
         base_offset: i64,

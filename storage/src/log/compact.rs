@@ -216,6 +216,7 @@ impl Log {
 
     /// The segments now have their new files. Readers that still use the old files detect that when they
     /// check the batches.
+    #[cold]
     pub(super) fn swapped(&mut self, merged: Vec<MergedSegments>, all: bool) {
         self.compacting = false;
         self.swapping = false;

@@ -150,6 +150,7 @@ impl Log {
     }
 
     /// Returns the first offset of the discarded appends, if any.
+    #[cold]
     fn failed(&mut self, task: FailedJobKind, error: IoJobError, current: bool) -> Option<i64> {
         if let FailedJobKind::Append { base_offset } = task {
             self.append_finished(base_offset);
@@ -168,6 +169,7 @@ impl Log {
     }
 
     /// Takes the log offline, so that its owner opens it again without the file.
+    #[cold]
     fn file_removed(&mut self, task: FailedJobKind, file: PathBuf) {
         if let FailedJobKind::Append { base_offset } = task {
             self.append_finished(base_offset);
@@ -226,6 +228,7 @@ impl Log {
 
     /// Completes a truncation. Returns the first offset of the waiting batches if it had to discard them,
     /// which happens only when the requested offset lay inside a batch.
+    #[cold]
     fn truncated(&mut self, truncated: TruncationResult, jobs: &mut Vec<IoJob>) -> Option<i64> {
         let Truncation {
             offset,

@@ -598,6 +598,7 @@ impl Log {
     }
 
     /// Takes the log offline, for example after another log's job hit a disk error.
+    #[cold]
     pub fn set_offline(&mut self, reason: &str) {
         if !matches!(
             self.phase,

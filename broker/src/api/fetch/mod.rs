@@ -443,6 +443,7 @@ fn is_excessive(cx: &Context, partitions: usize) -> bool {
     partitions > EXTRA_PARTITIONS_MAX + cx.image.partition_count()
 }
 
+#[cold]
 fn refuse(error_code: ErrorCode) -> NextAction<Fetch> {
     NextAction::respond(FetchResponse {
         error_code,

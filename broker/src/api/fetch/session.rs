@@ -272,6 +272,7 @@ impl FetchSessions {
     }
 
     /// Begins a session with this id, for a request in this epoch. It replaces what is left of an earlier one.
+    #[cold]
     pub fn begin(
         &mut self,
         id: i32,
@@ -492,6 +493,7 @@ impl FetchSessions {
 
     /// Evicts sessions that were not used for long. A new session of a follower also evicts those of clients: without a
     /// session, each request of a follower would name all its partitions.
+    #[cold]
     fn evict_for(&mut self, count: usize, is_follower: bool, now_ms: u64) -> bool {
         if self.max_sessions == 0 || !self.quota.admits(count) {
             return false;

@@ -9,6 +9,7 @@ use super::{RequestEnvelope, ShardRouter, SplitterStep};
 use crate::ShardId;
 use crate::router::Request;
 
+#[inline(never)]
 pub(super) fn split(
     mut whole: RequestEnvelope,
     mut request: FetchRequest,

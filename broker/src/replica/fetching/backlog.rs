@@ -11,6 +11,7 @@ impl ReplicaFetcher {
     /// Called before the fetcher stops waiting for a write. Pauses the partitions on the `backlogged` I/O queues, so that
     /// those on other disks can go on. Returns false if there are no others: then the fetcher has to keep waiting, which
     /// also keeps the order in which its session serves the partitions.
+    #[cold]
     pub fn pause_backlogged(
         &mut self,
         partitions: &PartitionMap,

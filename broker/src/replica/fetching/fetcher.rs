@@ -104,6 +104,7 @@ impl ReplicaFetcher {
     }
 
     /// Removes a partition from the session. Responses that still have it are ignored.
+    #[cold]
     pub fn leave_session(&mut self, key: LogKey) {
         if self.fetch_offsets.get_mut(&key).and_then(Option::take).is_some() {
             self.forgotten_partitions.insert(key);
@@ -167,6 +168,7 @@ impl ReplicaFetcher {
     }
 
     /// Drops the session. The next request is a full one, which is sent once no other is in flight.
+    #[cold]
     pub fn reset_session(&mut self, at_ms: u64) {
         (self.epoch, self.retry_ms) = (0, at_ms);
         self.is_idle = false;
@@ -239,6 +241,7 @@ impl ReplicaFetcher {
     }
 
     /// Pauses a partition.
+    #[cold]
     pub fn delay(&mut self, key: LogKey, until_ms: u64) {
         if self.fetch_offsets.contains_key(&key) {
             self.leave_session(key);

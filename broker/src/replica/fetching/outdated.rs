@@ -17,6 +17,7 @@ use crate::replica::partition::Partition;
 
 /// Whether a log may have a record that a missing tombstone has deleted, that a missing marker has ended, or that was
 /// never committed.
+#[cold]
 pub(super) fn is_at_risk(cx: &Context, key: LogKey, partition: &Partition) -> bool {
     // A leader drops a tombstone only in a later compaction than the records that it deletes. So a log that is all from
     // this leader has none of them. Another leader may have compacted less.

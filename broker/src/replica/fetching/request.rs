@@ -108,6 +108,7 @@ impl FetchSender<'_> {
     }
 
     /// Ends the waits of the Fetches in flight.
+    #[cold]
     fn interrupt(&mut self) {
         self.fetcher.has_obsolete = false;
         self.fetcher.is_waiting_long = false;
@@ -184,6 +185,7 @@ impl FetchSender<'_> {
     }
 
     /// Waits while there is nothing to fetch: until a log is open, records are written, or a pause ends.
+    #[cold]
     fn keep_alive(&mut self, peer: Peer, pause_ms: u64) {
         let (fetcher, now_ms) = (&mut *self.fetcher, self.cx.now.elapsed_ms);
         fetcher.forgotten_partitions.clear();
@@ -199,6 +201,7 @@ impl FetchSender<'_> {
 
     /// Keeps waiting for a disk that has too many records to write. The leader has to hear from this follower meanwhile,
     /// and the Fetches of a pipeline must not time out behind its closed window.
+    #[cold]
     fn wait_for_disk(&mut self) {
         let now_ms = self.cx.now.elapsed_ms;
         self.fetcher.keep_waiting(now_ms);
@@ -227,6 +230,7 @@ impl FetchSender<'_> {
     }
 
     /// Sends the next Fetch of the pipeline, or ends the pipeline.
+    #[inline(never)]
     fn send_pipelined(&mut self) {
         let now_ms = self.cx.now.elapsed_ms;
         let named = self
@@ -268,6 +272,7 @@ impl FetchSender<'_> {
         self.send(peer, FetchPurpose::Incremental, request);
     }
 
+    #[cold]
     fn send_probe(&mut self, peer: Peer) {
         let link = &mut self.fetcher.link;
         link.on_probe_sent(self.cx.now.elapsed_ms + RESPONSE_TIMEOUT_MS);
@@ -279,6 +284,7 @@ impl FetchSender<'_> {
 
     /// Marks the partitions of the responses that are written, so that the next Fetch acknowledges them. Those on a disk
     /// that has stalled leave the session, or they would hold up the others.
+    #[inline(never)]
     fn collect_written(&mut self) {
         let (partitions, now_ms) = (self.partitions, self.cx.now.elapsed_ms);
         let is_written = |key: LogKey, end: i64| {

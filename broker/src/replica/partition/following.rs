@@ -87,6 +87,7 @@ impl Partition {
 
     /// Truncates this log after a divergence. `end` is the end of `epoch` in the leader's log. With `keep_ms`, the
     /// present time, committed or acknowledged records are set aside.
+    #[cold]
     pub fn truncate_to_leader(
         &mut self,
         (epoch, end): (i32, i64),
@@ -144,6 +145,7 @@ impl Partition {
     }
 
     /// Drops all records and restarts the log at `offset`. Used when the leader's log starts after the end of this one.
+    #[cold]
     pub fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<IoJob>) {
         self.log.truncate_fully_and_start_at(offset, jobs);
         if (self.log.log_start_offset(), self.log.log_end_offset()) != (offset, offset) {

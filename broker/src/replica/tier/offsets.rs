@@ -208,7 +208,8 @@ impl ReplicaShard {
         let read = partition.read(from, offsets.end, max_bytes, at_least_one)?;
         // Created at the same time as the read. If the log is truncated before the job runs, the job fails instead of
         // missing transactions.
-        let aborted = committed.then(|| partition.log.aborted_transactions(from, offsets.end));
+        let aborted =
+            (committed && from < offsets.end).then(|| partition.log.aborted_transactions(from, offsets.end));
         let aborted = aborted.transpose().or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         Ok((read, aborted.filter(|job| !job.is_empty())))
     }
