@@ -163,6 +163,7 @@ impl Connection {
             }
         }
         self.pipeline = is_interruptible.then(Box::default);
+        // A Produce or a Fetch is split among the shards, and never into chunks.
         if Splitter::takes(&inbound) {
             return inbound;
         }

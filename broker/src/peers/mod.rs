@@ -261,7 +261,7 @@ macro_rules! peer_apis {
                 }
             }
 
-            /// Sends the request on a connection and waits for the response.
+            /// Sends the request on a connection and waits for the response, for drivers other than the server's.
             ///
             /// # Errors
             /// As [`Connection::call`].

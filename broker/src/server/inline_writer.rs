@@ -15,7 +15,7 @@ use crate::ConnectionId;
 /// With this much to write, the round is worth its cost without the records of further connections.
 const FULL_ROUND_BYTES: usize = 32 << 10;
 
-/// If another producer calls so soon after a write, further ones are likely to have records ready. After a longer pause
+/// If another producer calls within this time after a write, further ones are likely to have records ready. After a longer pause
 /// they seldom do, and yielding to them would only poll the sockets and wake a second worker.
 const BUSY_PAUSE: Duration = Duration::from_micros(200);
 

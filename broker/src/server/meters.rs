@@ -166,14 +166,17 @@ impl Meters {
     /// Counts the errors in a response.
     pub(super) fn note_errors(&self, timing: &RequestTiming, response: &Response) {
         let Some(row) = timing.row else { return };
-        let mut errors = None;
-        response.errors(&mut |code| {
-            let errors = errors.get_or_insert_with(|| lock(&self.errors));
-            *errors.entry((usize::from(row), code)).or_default() += 1;
-            if code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                self.out_of_range.notify_one();
+        let mut found: BTreeMap<(usize, ErrorCode), u64> = BTreeMap::new();
+        response.errors(&mut |code| *found.entry((usize::from(row), code)).or_default() += 1);
+        if !found.is_empty() {
+            let mut errors = lock(&self.errors);
+            for (key, count) in found {
+                *errors.entry(key).or_default() += count;
+                if key.1 == ErrorCode::OFFSET_OUT_OF_RANGE {
+                    self.out_of_range.notify_one();
+                }
             }
-        });
+        }
     }
 
     pub(super) fn received(&self, bytes: usize) {

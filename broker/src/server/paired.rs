@@ -74,7 +74,7 @@ impl Drop for EndGuard {
     }
 }
 
-/// Runs the work of a task. Its successor waits for the same thread, so it must block only in `block_in_place`.
+/// Runs the work of a task. Its successor waits for the same thread, even while the work waits for a lock or a disk.
 pub(super) async fn run<T>(mut work: Pin<&mut impl Future<Output = T>>) -> T {
     let task = EndGuard(Arc::new(PairedTask {
         waker: poll_fn(|cx| Poll::Ready(cx.waker().clone())).await,

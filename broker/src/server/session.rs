@@ -219,7 +219,11 @@ impl Session {
 
     /// Serves the connection until it ends.
     pub(super) async fn serve(&mut self) {
-        let close_reason = paired::run(pin!(self.run())).await;
+        // The quorum has a runtime of its own, and never waits for a worker of the clients.
+        let close_reason = match (self.port.is_for_nodes, pin!(self.run())) {
+            (true, work) => work.await,
+            (false, work) => paired::run(work).await,
+        };
         self.stream.close();
         let software = self.software.as_deref();
         self.shared.disconnects.note(self.peer, software, &close_reason);

@@ -19,8 +19,9 @@ use super::socket::{read_until_empty, send};
 /// The maximum number of bytes that are encrypted before the socket accepts them.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The maximum number of bytes read from the socket at once. rustls itself reads 4 KiB at a time.
-const READ_BYTES: usize = 32 << 10;
+/// One read from the socket asks for the bytes that the caller wants, within these bounds. rustls itself would read 4 KiB.
+const READ_BYTES_MIN: usize = 32 << 10;
+const READ_BYTES_MAX: usize = 128 << 10;
 
 /// A socket that speaks TLS.
 pub(super) struct TlsSocket {
@@ -144,7 +145,7 @@ impl TlsSocket {
     }
 
     /// Decrypts what has arrived. Returns `false` at the end of the stream.
-    fn fill(&mut self) -> io::Result<bool> {
+    fn fill(&mut self, wanted_bytes: usize) -> io::Result<bool> {
         loop {
             match self.tls.reader().fill_buf() {
                 Ok(bytes) => return Ok(!bytes.is_empty()),
@@ -154,9 +155,9 @@ impl TlsSocket {
                 Err(error) => return Err(error),
             }
             if self.unread.is_empty() {
-                let mut read = Vec::new();
-                read_until_empty(&self.stream, READ_BYTES, || {
-                    read.reserve_exact(READ_BYTES);
+                let (mut read, most) = (Vec::new(), wanted_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+                read_until_empty(&self.stream, most, || {
+                    read.reserve_exact(most);
                     self.stream.try_read_buf(&mut read)
                 })?;
                 self.unread = read.into();
@@ -184,7 +185,7 @@ impl TlsSocket {
     pub(super) fn try_read_buf(&mut self, buffer: &mut impl BufMut) -> io::Result<usize> {
         let mut all = 0;
         while buffer.has_remaining_mut() {
-            match self.fill() {
+            match self.fill(buffer.remaining_mut()) {
                 Ok(true) => {}
                 Err(error) if all == 0 || error.kind() == io::ErrorKind::InvalidData => return Err(error),
                 // The next read finds the stream's end, if that is the reason.

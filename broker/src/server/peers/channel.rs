@@ -1,4 +1,5 @@
-//! [`PeerChannel`]: the task that sends the requests of one channel to one node, and submits their replies in order.
+//! [`PeerChannel`]: the task that sends the requests of one channel to one node. It submits the replies of a connection
+//! in their order.
 
 use std::future::pending;
 use std::sync::{Arc, Weak};
@@ -16,7 +17,7 @@ use crate::limits::IN_FLIGHT_MAX;
 use crate::peers::{Channel, Peer, PeerCall, PeerReply};
 use crate::server::event_sink::EventSink;
 
-/// How long a connection whose login is about to end stays open beside its successor. When the last connection of a broker
+/// How long a connection whose login is about to end keep_open_for open beside its successor. When the last connection of a broker
 /// or a voter closes, a controller suspects that the node is down.
 const RETIRED_OPEN: Duration = Duration::from_secs(10);
 
@@ -68,8 +69,15 @@ impl<D: EventSink> PeerChannel<D> {
         } else {
             1
         };
-        loop {
+        while self.driver.strong_count() > 0 {
             let in_flight = self.open.as_ref().map_or(0, |open| open.connection.in_flight());
+            // A pipeline's requests go before its replies: a Fetch gives the leader its window back.
+            if (1..in_flight_max).contains(&in_flight)
+                && let Ok(call) = self.calls.try_recv()
+            {
+                self.send(call).await;
+                continue;
+            }
             let next_reply = async {
                 match &mut self.open {
                     Some(open) => open.connection.next_reply().await,
@@ -77,7 +85,7 @@ impl<D: EventSink> PeerChannel<D> {
                 }
             };
             tokio::select! {
-                // No request is sent on a connection that is known to be closed.
+                // No request is sent on an idle connection that is known to be closed.
                 biased;
                 reply = next_reply => match reply {
                     Ok(reply) => submit(&self.driver, reply),
@@ -86,19 +94,22 @@ impl<D: EventSink> PeerChannel<D> {
                         self.submit_failures(failed.unwrap_or_default());
                     }
                 },
-                call = self.calls.recv(), if in_flight < in_flight_max => {
-                    let Some(call) = call else { return };
-                    let is_hopeless = self.is_hopeless(&call);
-                    match self.open.as_mut().filter(|open| open.carries(&call)) {
-                        _ if is_hopeless => submit(&self.driver, call.reply(Err(ConnectionError::Closed))),
-                        Some(open) => {
-                            let within = Duration::from_millis(call.timeout_ms);
-                            open.connection.send(call, within);
-                        }
-                        None => self.connect_and_send(call).await,
-                    }
+                call = self.calls.recv(), if in_flight < in_flight_max => match call {
+                    Some(call) => self.send(call).await,
+                    None => return,
                 }
             }
+        }
+    }
+
+    async fn send(&mut self, call: PeerCall) {
+        if self.is_hopeless(&call) {
+            return submit(&self.driver, call.reply(Err(ConnectionError::Closed)));
+        }
+        let within = Duration::from_millis(call.timeout_ms);
+        match self.open.as_mut().filter(|open| open.carries(&call)) {
+            Some(open) => open.connection.send(call, within),
+            None => Box::pin(self.connect_and_send(call, within)).await,
         }
     }
 
@@ -115,21 +126,24 @@ impl<D: EventSink> PeerChannel<D> {
         unreached.address == call.to
     }
 
-    async fn connect_and_send(&mut self, call: PeerCall) {
+    async fn connect_and_send(&mut self, call: PeerCall, within: Duration) {
         if let Some(old) = self.open.take() {
-            let stays = if old.to == call.to {
+            let keep_open_for = if old.to == call.to {
                 RETIRED_OPEN
             } else {
                 Duration::ZERO
             };
-            tokio::spawn(wind_down(old.connection, stays, Weak::clone(&self.driver)));
+            tokio::spawn(wind_down(
+                old.connection,
+                keep_open_for,
+                Weak::clone(&self.driver),
+            ));
         }
         let began = Instant::now();
         match self.connect(&call).await {
             Ok(mut connection) => {
-                let within = Duration::from_millis(call.timeout_ms).saturating_sub(began.elapsed());
                 let to = call.to.clone();
-                connection.send(call, within);
+                connection.send(call, within.saturating_sub(began.elapsed()));
                 self.open = Some(OpenConnection { to, connection });
             }
             Err(error) => {
@@ -172,9 +186,9 @@ impl OpenConnection {
     }
 }
 
-/// Submits the last replies of a connection that has a successor, and closes it after it has stayed for so long. Only
-/// Raft's messages can be in flight, and their replies need no order.
-async fn wind_down(mut connection: PeerConnection, stays: Duration, driver: Weak<impl EventSink>) {
+/// Submits the last replies of a connection that has a successor, and then keeps it open for a while. Only Raft's
+/// messages can be in flight, and their replies need no order.
+async fn wind_down(mut connection: PeerConnection, keep_open_for: Duration, driver: Weak<impl EventSink>) {
     while connection.in_flight() > 0 {
         match connection.next_reply().await {
             Ok(reply) => submit(&driver, reply),
@@ -186,7 +200,7 @@ async fn wind_down(mut connection: PeerConnection, stays: Duration, driver: Weak
             }
         }
     }
-    tokio::time::sleep(stays).await;
+    tokio::time::sleep(keep_open_for).await;
 }
 
 fn submit(driver: &Weak<impl EventSink>, reply: PeerReply) {

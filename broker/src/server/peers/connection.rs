@@ -103,7 +103,8 @@ impl PeerConnection {
         self.in_flight.len()
     }
 
-    /// Whether a connection without requests is of no use for the next one.
+    /// Whether a connection without requests is of no use for the next one. It reads the stream, and then no task is
+    /// woken for it until [`PeerConnection::next_reply`] is polled.
     pub(super) fn is_broken(&mut self) -> bool {
         debug_assert!(self.in_flight.is_empty(), "no reply gets lost");
         self.is_retired()

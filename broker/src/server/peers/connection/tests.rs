@@ -9,7 +9,7 @@ use super::*;
 use crate::peers::{Channel, Peer, PeerRequest, PeerResponse};
 
 const WITHIN: Duration = Duration::from_secs(8);
-const FETCH_VERSION: i16 = 15;
+const FETCH_VERSION: i16 = 12;
 
 /// The other node, which serves only Fetch. Its stream takes a few bytes at a time.
 struct Node(DuplexStream);
