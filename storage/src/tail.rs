@@ -8,7 +8,7 @@
 //! page of memory from being returned to the system.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -33,6 +33,17 @@ const SHORT_BYTES: usize = 8 << 10;
 /// A block is made of this many batches, or of this many bytes.
 const BLOCK_BATCHES: usize = 256;
 const BLOCK_BYTES: usize = 64 << 10;
+
+/// The bytes that a log keeps behind readers that keep up. The next batches then reuse memory that is still in the
+/// processor's cache.
+const KEPT_BYTES: u64 = 64 << 10;
+
+/// The same for a reader that lags. One that is further behind gets all that a Fetch takes of a partition by default, and
+/// for so many bytes a read from the file costs little.
+const LAGGING_KEPT_BYTES: u64 = 1 << 20;
+
+/// After a miss, a log counts on a reader that lags until it has dropped this many bytes.
+const LAGGING_BYTES: u64 = 64 << 20;
 
 /// The memory for the newest batches, shared by all logs of a process.
 pub struct TailCache {
@@ -198,8 +209,8 @@ impl TailState {
 pub(crate) struct LogTail {
     tail: Arc<TailCache>,
     log: u64,
-    /// Whether a read has ever asked for a batch that had left the tail.
-    has_missed: AtomicBool,
+    /// What is left of [`LAGGING_BYTES`] since a read asked for a batch that had left the tail.
+    lagging_bytes: AtomicU64,
 }
 
 /// The result of a read from the tail.
@@ -224,7 +235,7 @@ impl LogTail {
         LogTail {
             tail: Arc::clone(tail),
             log,
-            has_missed: AtomicBool::new(false),
+            lagging_bytes: AtomicU64::new(0),
         }
     }
 
@@ -279,16 +290,28 @@ impl LogTail {
         }
     }
 
-    /// Drops the batches below `offset`, unless a reader has ever missed one. So each log has one needless miss at most.
-    /// The next batches then take the same memory, which is still in the processor's cache.
+    /// Drops the batches below `offset`, unless a reader lags.
     pub(crate) fn forget_unless_read(&self, offset: i64) {
-        if !self.has_missed.load(Ordering::Relaxed) {
+        if !self.has_lagging_reader() {
             self.release(offset, 0);
         }
     }
 
+    /// Drops the batches that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
+    pub(crate) fn release_behind_readers(&self, offset: i64, new_bytes: u64) {
+        let kept_bytes = match self.has_lagging_reader() {
+            true => LAGGING_KEPT_BYTES,
+            false => KEPT_BYTES,
+        };
+        self.release(offset, kept_bytes.saturating_add(new_bytes));
+    }
+
+    fn has_lagging_reader(&self) -> bool {
+        self.lagging_bytes.load(Ordering::Relaxed) > 0
+    }
+
     /// Drops the batches below `offset`, except those that have a part in the last `kept_bytes` before it.
-    pub(crate) fn release(&self, offset: i64, kept_bytes: u64) {
+    fn release(&self, offset: i64, kept_bytes: u64) {
         let state = &mut *self.tail.state();
         let Some(entries) = state.logs.get_mut(&self.log) else {
             return;
@@ -297,6 +320,11 @@ impl LogTail {
         let end = below.checked_sub(1).map_or(0, |newest| entries[newest].end());
         let kept_from = end.saturating_sub(kept_bytes);
         while let Some(entry) = entries.pop_front_if(|entry| entry.end() <= kept_from) {
+            let lagging_bytes = self.lagging_bytes.load(Ordering::Relaxed);
+            (self.lagging_bytes).store(
+                lagging_bytes.saturating_sub(entry.size() as u64),
+                Ordering::Relaxed,
+            );
             // A long batch is in no block, so its memory is free for other logs.
             if entry.size() > SHORT_BYTES
                 && let Some(counted) =
@@ -318,7 +346,7 @@ impl LogTail {
             return TailRead::Miss;
         };
         if entries.front().is_none_or(|entry| entry.base_offset > from) {
-            self.has_missed.store(true, Ordering::Relaxed);
+            self.lagging_bytes.store(LAGGING_BYTES, Ordering::Relaxed);
             return TailRead::Miss;
         }
         let first = entries.partition_point(|entry| entry.last_offset < from);
@@ -416,6 +444,27 @@ mod tests {
         log.push(&batch(1, 50_000));
         log.forget_unless_read(2);
         assert_eq!(offsets(&log, 1, 9, usize::MAX, true), Some(2));
+    }
+
+    #[test]
+    fn a_log_keeps_more_for_a_while_after_a_miss() {
+        let log = LogTail::new(&TailCache::new(16 << 20));
+        let mut offsets_left = 0..;
+        // Returns how many batches of 50 kB are kept after so many more.
+        let mut commit = |count| {
+            for offset in offsets_left.by_ref().take(count) {
+                let batch = batch(offset, 50_000);
+                log.push(&batch);
+                log.release_behind_readers(offset + 1, batch.size() as u64);
+            }
+            log.tail.state().logs[&log.log].len()
+        };
+        assert_eq!(commit(100), 3);
+        assert_eq!(offsets(&log, 97, 100, usize::MAX, true), Some(100));
+        assert_eq!(commit(100), 3);
+        assert_eq!(offsets(&log, 196, 200, usize::MAX, true), None);
+        assert_eq!(commit(1_200), 22);
+        assert_eq!(commit(200), 3);
     }
 
     #[test]

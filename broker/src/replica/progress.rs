@@ -13,13 +13,6 @@ use crate::replica::partition::{OffsetProgress, Partition};
 use crate::replica::{HostedPartition, ReplicaShard, Replicas, RequestWakeup};
 use crate::waiting::ReadableBytes;
 
-/// Records that are committed in steps of this size would soon fill the tail cache.
-const BULK_BYTES: u64 = 32 << 10;
-
-/// The bytes below a log's last stable offset that stay in the tail cache, besides the latest step. A consumer that is further behind gets
-/// all that a Fetch takes of a partition by default, and for so many bytes a read from the file costs little.
-const STABLE_BYTES_KEPT: u64 = 1 << 20;
-
 impl Replicas {
     /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
@@ -171,16 +164,10 @@ impl ReplicaShard {
         {
             cx.emit(ReplicaEvent::Advanced(key));
         }
-        if advanced.is_committed
+        if advanced.stable_bytes > 0
             && let Ok(partition) = self.partitions.online(&key)
         {
-            if advanced.bytes >= BULK_BYTES {
-                partition.log.release_replicated(advanced.high_watermark);
-            }
-            if advanced.stable_bytes > 0 {
-                let kept_bytes = STABLE_BYTES_KEPT.saturating_add(advanced.stable_bytes);
-                (partition.log).release_older(partition.last_stable_offset(), kept_bytes);
-            }
+            (partition.log).release_behind_readers(partition.last_stable_offset(), advanced.stable_bytes);
         }
         self.settle_leader_acks(cx, key);
         let committed = self.waiting.committed(key, advanced.high_watermark);

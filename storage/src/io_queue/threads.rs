@@ -25,7 +25,7 @@ use crate::sys::Fs;
 const INLINE_BYTES_MAX: usize = 512 << 10;
 
 /// The writer notices a stalled inline write after one to two times this interval.
-const WATCH_INTERVAL: Duration = Duration::from_millis(10);
+const WATCH_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A longer round reports the writes that it has finished so far. Otherwise a slow disk with many logs would look like
 /// one that hangs.

@@ -82,15 +82,15 @@ impl Log {
     }
 
     /// Drops the batches below `offset` from the tail. The caller passes the high watermark, as the in-sync replicas have
-    /// those batches. Does nothing once any read has missed the tail since the log was opened, even a follower's read.
+    /// those batches. Does nothing for a while after any read has missed the tail, even a follower's read.
     pub fn release_replicated(&self, offset: i64) {
         self.tail.forget_unless_read(offset);
     }
 
-    /// Drops the batches from the tail that lie more than `kept_bytes` before `offset`.
+    /// Drops the batches from the tail that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
     #[doc(hidden)]
-    pub fn release_older(&self, offset: i64, kept_bytes: u64) {
-        self.tail.release(offset, kept_bytes);
+    pub fn release_behind_readers(&self, offset: i64, new_bytes: u64) {
+        self.tail.release_behind_readers(offset, new_bytes);
     }
 
     /// The offset after the batch that holds this offset and the markers that directly follow it, if that batch is in
