@@ -8,7 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use super::*;
 use crate::peers::{Channel, Peer, PeerRequest, PeerResponse};
 
-const WITHIN: Duration = Duration::from_secs(8);
+/// No test waits for it: [`end_step`] ends its steps.
+const WITHIN: Duration = Duration::from_secs(3600);
 const FETCH_VERSION: i16 = 12;
 
 /// The other node, which serves only Fetch. Its stream takes a few bytes at a time.
@@ -40,25 +41,20 @@ impl Node {
         (&request[4..]).get_i32()
     }
 
-    /// Responds with the correlation id as the session id, and pauses before each byte.
-    async fn respond(&mut self, correlation_id: i32, pause: Duration) {
+    /// Responds with the correlation id as the session id.
+    async fn respond(&mut self, correlation_id: i32) {
         let body = FetchResponse {
             session_id: correlation_id,
             ..Default::default()
         };
-        for byte in encode_response(1, FETCH_VERSION, correlation_id, &body)
-            .unwrap()
-            .concat()
-        {
-            sleep(pause).await;
-            self.0.write_u8(byte).await.unwrap();
-        }
+        let response = encode_response(1, FETCH_VERSION, correlation_id, &body).unwrap();
+        self.0.write_all(&response.concat()).await.unwrap();
     }
 
     /// Serves one request, and then stays silent.
-    async fn serve_one(mut self, pause: Duration) {
+    async fn serve_one(mut self) {
         let correlation_id = self.receive().await;
-        self.respond(correlation_id, pause).await;
+        self.respond(correlation_id).await;
         let _ = tokio::io::copy(&mut self.0, &mut tokio::io::sink()).await;
     }
 }
@@ -77,24 +73,40 @@ fn fetch(channel: Channel, id: u64) -> PeerCall {
     }
 }
 
-async fn time_to_silence(connection: &mut PeerConnection) -> Duration {
-    let began = Instant::now();
-    let error = connection.next_reply().await.unwrap_err();
-    assert!(
-        matches!(error, ConnectionError::Silent { what: "Fetch", .. }),
-        "{error}"
-    );
-    began.elapsed()
+/// Lets the timer fire. Returns whether the oldest request has timed out.
+async fn end_step(connection: &mut PeerConnection) -> bool {
+    connection.timer.set(sleep(Duration::ZERO));
+    connection.timer.as_mut().await;
+    match poll_fn(|cx| Poll::Ready(connection.poll_reply(cx))).await {
+        Poll::Pending => false,
+        Poll::Ready(Err(ConnectionError::Silent { what: "Fetch", .. })) => true,
+        Poll::Ready(other) => panic!("{other:?}"),
+    }
 }
 
-#[tokio::test(start_paused = true)]
+async fn steps_to_silence(connection: &mut PeerConnection) -> u32 {
+    for steps in 1..100 {
+        if end_step(connection).await {
+            return steps;
+        }
+    }
+    panic!("the request never times out")
+}
+
+fn minutes_left_of_step(connection: &PeerConnection) -> u64 {
+    (connection.timer.deadline() - Instant::now())
+        .as_secs()
+        .div_ceil(60)
+}
+
+#[tokio::test]
 async fn responses_that_came_before_the_end_count_and_the_other_requests_fail_in_order() {
     let (mut node, mut connection) = Node::greeted().await;
     (10..14).for_each(|id| connection.send(fetch(Channel::Replica, id), WITHIN));
     tokio::spawn(async move {
         let sent = [node.receive().await, node.receive().await, node.receive().await];
         for correlation_id in &sent[..2] {
-            node.respond(*correlation_id, Duration::ZERO).await;
+            node.respond(*correlation_id).await;
         }
     });
     for (id, session_id) in [(10, 1), (11, 2)] {
@@ -108,42 +120,49 @@ async fn responses_that_came_before_the_end_count_and_the_other_requests_fail_in
     assert!(failed.iter().all(|reply| reply.answer.is_err()));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn records_may_take_any_time_while_bytes_arrive() {
-    // The timer runs on for the next request, or has stopped by then.
-    for idle in [Duration::ZERO, WITHIN] {
+    let (mut node, mut connection) = Node::greeted().await;
+    connection.send(fetch(Channel::Replica, 1), WITHIN);
+    node.0.write_u32(1_000).await.unwrap();
+    for _ in 0..3 {
+        node.0.write_u8(0).await.unwrap();
+        for _ in 0..SILENCE_STEPS {
+            assert!(!end_step(&mut connection).await);
+            assert_eq!(minutes_left_of_step(&connection), 15);
+        }
+    }
+    assert!(end_step(&mut connection).await);
+}
+
+#[tokio::test]
+async fn a_step_that_began_before_a_request_does_not_count() {
+    for (has_timer_stopped, steps) in [(true, SILENCE_STEPS), (false, SILENCE_STEPS + 1)] {
         let (node, mut connection) = Node::greeted().await;
-        tokio::spawn(node.serve_one(WITHIN * 7 / 8));
+        tokio::spawn(node.serve_one());
         connection.send(fetch(Channel::Replica, 1), WITHIN);
         assert!(connection.next_reply().await.is_ok());
-        sleep(idle).await;
+        if has_timer_stopped {
+            assert!(!end_step(&mut connection).await);
+        }
         connection.send(fetch(Channel::Replica, 2), WITHIN);
-        let waited = time_to_silence(&mut connection).await;
-        assert!((WITHIN..=WITHIN * 5 / 4).contains(&waited), "{waited:?}");
+        assert_eq!(steps_to_silence(&mut connection).await, steps);
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn any_other_response_has_to_be_whole_in_time() {
-    let (node, mut connection) = Node::greeted().await;
-    tokio::spawn(node.serve_one(WITHIN * 3 / 8));
+    let (mut node, mut connection) = Node::greeted().await;
     connection.send(fetch(Channel::Coordinator, 1), WITHIN);
-    assert_eq!(time_to_silence(&mut connection).await, WITHIN);
+    assert_eq!(minutes_left_of_step(&connection), 60);
+    node.0.write_u32(1_000).await.unwrap();
+    assert!(end_step(&mut connection).await);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_pause_of_this_process_is_no_silence() {
-    let (_node, mut connection) = Node::greeted().await;
-    connection.send(fetch(Channel::Quorum, 1), WITHIN);
-    assert!(timeout(WITHIN / 8, connection.next_reply()).await.is_err());
-    tokio::time::advance(10 * WITHIN).await;
-    assert!(time_to_silence(&mut connection).await >= WITHIN * 3 / 4);
-}
-
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_request_that_the_node_does_not_serve_fails_in_its_turn() {
     let (node, mut connection) = Node::greeted().await;
-    tokio::spawn(node.serve_one(Duration::ZERO));
+    tokio::spawn(node.serve_one());
     let request = PeerRequest::ListOffsets(ListOffsetsRequest::default());
     connection.send(fetch(Channel::Replica, 1), WITHIN);
     connection.send(
@@ -160,10 +179,10 @@ async fn a_request_that_the_node_does_not_serve_fails_in_its_turn() {
     ));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn an_idle_connection_lasts_until_the_node_closes_it() {
     let (node, mut connection) = Node::greeted().await;
-    assert!(timeout(10 * WITHIN, connection.next_reply()).await.is_err());
+    assert!(!end_step(&mut connection).await);
     assert!(!connection.is_broken());
     drop(node);
     assert!(connection.is_broken());
