@@ -17,7 +17,7 @@ use crate::limits::IN_FLIGHT_MAX;
 use crate::peers::{Channel, Peer, PeerCall, PeerReply};
 use crate::server::event_sink::EventSink;
 
-/// How long a connection whose login is about to end keep_open_for open beside its successor. When the last connection of a broker
+/// How long a connection whose login is about to end stays open beside its successor. When the last connection of a broker
 /// or a voter closes, a controller suspects that the node is down.
 const RETIRED_OPEN: Duration = Duration::from_secs(10);
 
