@@ -125,7 +125,7 @@ impl Socket {
     }
 }
 
-/// Writes with `sendmsg`, which has a shorter way through the kernel than `writev`. `has_more` holds back a short packet.
+/// Writes with `sendmsg`, which takes flags and skips the kernel's file layer. `has_more` holds back a short packet.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn send(stream: &TcpStream, parts: &[IoSlice<'_>], has_more: bool) -> io::Result<usize> {
     use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
