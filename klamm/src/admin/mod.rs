@@ -43,9 +43,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
+use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use klamm_broker::server::{AccessChecker, BrokerMetrics, Observer};
@@ -53,6 +54,7 @@ use klamm_client::Options;
 use klamm_client::clock::unix_ms;
 use klamm_http::{CachedValue, ListWork, PlatformService, WorkStatus, origin};
 use serde_json::{Value, json};
+use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use accounts::{PartAccounts, TaskAccount};
@@ -95,7 +97,8 @@ struct Sources {
     idle_meter: IdleMeter,
 }
 
-/// The admin port of this broker; `options` connect to all brokers of its cluster.
+/// The admin port of this broker; `options` connect to all brokers of its cluster. Readiness is not reported before
+/// `ports_opened` is set.
 pub fn part(
     observer: Observer,
     rights: AccessChecker,
@@ -103,6 +106,7 @@ pub fn part(
     options: Options,
     peers: AdminPeers,
     hold: PrimaryHold,
+    ports_opened: Arc<SetOnce<()>>,
 ) -> PlatformService {
     let sources = Sources {
         voters: VoterWatch::new(observer.clone(), options.clone()),
@@ -133,7 +137,13 @@ pub fn part(
         .route(NODE_PATH, get(get_node_health))
         .with_state((cached, sources.clone()))
         .merge(cluster);
-    let router = Router::new();
+    let router = Router::new()
+        .route("/health/ready", get(get_readiness))
+        .route(
+            "/health/in-sync",
+            readiness::in_sync(sources.observer.clone(), sources.voters.clone()),
+        )
+        .route_layer(map_request_with_state(ports_opened, wait_for_ports));
     #[cfg(feature = "tables")]
     let router = router.route("/health/tables", get(get_tables));
     let router = router
@@ -141,11 +151,6 @@ pub fn part(
         .route("/metrics/kafka", get(get_kafka_metrics))
         .route("/health/standby", get(get_standby))
         .route("/health/live", get(get_liveness))
-        .route("/health/ready", get(get_readiness))
-        .route(
-            "/health/in-sync",
-            readiness::in_sync(sources.observer.clone(), sources.voters.clone()),
-        )
         .with_state(sources)
         .merge(health)
         .merge(traffic)
@@ -336,6 +341,12 @@ async fn get_standby(State(sources): State<Sources>, head: Parts) -> Json<Value>
 async fn get_liveness(State(sources): State<Sources>) -> Response {
     sources.observer.touch();
     Json(json!({ "live": true })).into_response()
+}
+
+/// The admin port opens first, and a caller that finds the node ready may use any other port next.
+async fn wait_for_ports(State(ports_opened): State<Arc<SetOnce<()>>>, request: Request) -> Request {
+    ports_opened.wait().await;
+    request
 }
 
 async fn get_readiness(State(sources): State<Sources>, head: Parts) -> Response {

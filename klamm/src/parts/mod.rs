@@ -34,6 +34,7 @@ use klamm_client::Options;
 use klamm_http::{BrokerAuth, Limits, PlatformService, SessionAuth, Settings, Tls, parse_listeners};
 use klamm_protocol::Str;
 use klamm_protocol::standby::CLIENT_ID;
+use tokio::sync::SetOnce;
 
 pub use features::missing_command;
 pub use part_server::PortStatus;
@@ -305,6 +306,7 @@ impl PartsPlan {
         #[cfg(all(feature = "sql", feature = "connect"))]
         let parts = with_connect_for_sql(parts);
         let work = parts.iter().map(|(_, part, _)| Arc::clone(&part.work)).collect();
+        let ports_opened = Arc::new(SetOnce::new());
         let admin = admin::part(
             server.observer(),
             server.rights(),
@@ -312,6 +314,7 @@ impl PartsPlan {
             client_options(&pipe, "klamm-admin"),
             self.admin_peers,
             hold.clone(),
+            Arc::clone(&ports_opened),
         );
         #[cfg(not(feature = "console"))]
         let sessions: Option<Arc<dyn SessionAuth>> = None;
@@ -374,6 +377,7 @@ impl PartsPlan {
             };
             servers.push(PartServer::open(requested, self.cluster.as_deref()).await);
         }
+        ports_opened.set(()).expect("only this line sets it");
         #[cfg(feature = "tables")]
         let tables = self.tables.map(|planned| {
             let port = tables::CatalogAccess {
