@@ -8,9 +8,10 @@ import socket
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
-from client import eventually
 from credentials import Authority
 from watching import ask, started
+
+from client import eventually
 
 PROBES = ("/health/ready", "/health/in-sync?probe=readiness")
 
