@@ -200,7 +200,7 @@ impl BridgePods<'_> {
         let pods = PodGroup {
             context: self.context,
             template: &self.template,
-            labels: self.labels(),
+            labels: pods::of_component(self.labels(), "kafka-bridge"),
             peers: self.selector(),
             settings: version,
             container,

@@ -463,7 +463,7 @@ impl ClusterLayout<'_> {
         let mut pods = PodGroup {
             context: self.context,
             template: &self.pool_templates[&pool.name],
-            labels: self.labels(),
+            labels: pods::of_component(self.labels(), "kafka"),
             peers: self.selector(),
             settings,
             container: self.container(observed, pool)?,

@@ -279,7 +279,7 @@ impl ConnectWorkers<'_> {
         let pods = PodGroup {
             context: self.context,
             template: &self.template,
-            labels: self.labels(),
+            labels: pods::of_component(self.labels(), "kafka-connect"),
             peers: self.selector(),
             // The Secret's version: a checksum would leak information about the password to users that may read pods.
             settings: version,

@@ -176,6 +176,13 @@ fn unprivileged(context: &Context) -> PodSecurityContext {
     }
 }
 
+/// `labels`, and Strimzi's label for a component, by which its alerts find the brokers. Only pods get it, since the labels
+/// of a StatefulSet's disks cannot be changed.
+pub fn of_component(mut labels: Labels, component: &str) -> Labels {
+    labels.insert("strimzi.io/component-type".to_owned(), component.to_owned());
+    labels
+}
+
 /// Selects the pods that have these labels.
 pub fn selecting(labels: Labels) -> LabelSelector {
     LabelSelector {

@@ -3,7 +3,7 @@
 They are not ours to ship. KLAMM_DASHBOARDS names a folder with these files, at any depth:
 
 - strimzi-kafka.json, strimzi-kafka-exporter.json, prometheus-kafka-rules.yaml and prometheus-kafka-exporter-topic-rules-group.yaml,
-  from examples/metrics of Strimzi 1.2;
+  from examples/metrics of Strimzi 1.2 or 1.3;
 - kafka_exporter_overview.json, from kafka_exporter.
 """
 
@@ -29,11 +29,18 @@ pytestmark = pytest.mark.skipif(not FOLDER or not shutil.which("prometheus"), re
 DASHBOARDS = ["strimzi-kafka.json", "strimzi-kafka-exporter.json", "kafka_exporter_overview.json"]
 RULES = ["prometheus-kafka-rules.yaml", "prometheus-kafka-exporter-topic-rules-group.yaml"]
 # No broker has these series, also with Kafka: the kubelet reports them.
-OF_KUBELET = re.compile(r"\b(container|kubelet)_\w+\{")
+OF_KUBELET = re.compile(r"\b(container|kubelet)_\w+")
 
 
 def text_of(name):
     return next(Path(FOLDER).rglob(name)).read_text()
+
+
+def alerts_of(rules):
+    """Names and queries. A query may be folded over the lines that are indented deeper than its key."""
+    found = re.findall(r"alert: (\w+)\n( +)expr: (?:>-)?(.*(?:\n\2 .*)*)", rules)
+    assert len(found) == rules.count("- alert: ")
+    return [(name, " ".join(query.split())) for name, _, query in found]
 
 
 def scrape_configs(cluster):
@@ -41,7 +48,8 @@ def scrape_configs(cluster):
     for node in cluster.nodes:
         pod = f"shop-kafka-{node}"
         labels = {"namespace": "data", "container": "kafka", "pod": pod, "kubernetes_pod_name": pod, "instance": pod,
-                  "strimzi_io_cluster": "shop", "strimzi_io_name": "shop-kafka"}
+                  "strimzi_io_cluster": "shop", "strimzi_io_name": "shop-kafka", "strimzi_io_component_type": "kafka",
+                  "strimzi_io_broker_role": "true"}
         # As a proxy, the admin port is asked for port 9404, which need not be free.
         yield {"job_name": pod, "proxy_url": cluster.admin_url(node), "static_configs": [{"targets": ["127.0.0.1:9404"], "labels": labels}]}
 
@@ -105,7 +113,7 @@ def test_every_panel_and_alert_has_data_unless_it_reads_the_jvm_or_the_kubelet(t
         command = [cluster.nodes[1].binary, *words.split(), "--bootstrap", cluster.bootstrap]
         subprocess.run(command, input="a\n", text=True, check=True, stdout=subprocess.DEVNULL, timeout=60)
 
-    alerts = [found for name in RULES for found in re.findall(r"alert: (\w+)\s+expr: (.*)", text_of(name))]
+    alerts = [found for name in RULES for found in alerts_of(text_of(name))]
     # Without its threshold, an alert's query has data in a healthy cluster too.
     groups = [("alerts", strimzis, [(name, [re.sub(r" (>|==|!=) \d+$", "", query)]) for name, query in alerts])]
     for name, prometheus in zip(DASHBOARDS, [strimzis, strimzis, exporters], strict=True):

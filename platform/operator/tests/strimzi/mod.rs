@@ -422,6 +422,25 @@ fn pods_fit_the_domain_the_user_ids_and_the_monitoring_of_their_kubernetes() {
 }
 
 #[test]
+fn pods_have_the_component_type_that_strimzi_gives_them() {
+    let mut fake = running(0, &json!({}));
+    let mut bridge = connect(Value::Null);
+    bridge["metadata"]["annotations"] = json!({});
+    fake.apply(Kind::Connect, connect(Value::Null));
+    fake.apply(Kind::Bridge, bridge);
+    settle(&mut fake);
+    for (name, component) in [
+        ("mine-kafka", "kafka"),
+        ("mine-connect", "kafka-connect"),
+        ("mine-bridge", "kafka-bridge"),
+    ] {
+        let label = json!({ "strimzi.io/component-type": component });
+        let pointer = "/spec/template/metadata/labels";
+        assert_has(&fake, Kind::StatefulSet, name, pointer, &label);
+    }
+}
+
+#[test]
 fn a_bridge_gets_pods_with_its_login_and_settings_and_leaves_brokers_of_its_name_alone() {
     let mut fake = running(0, &json!({}));
     let login = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });
