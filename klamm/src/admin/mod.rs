@@ -343,7 +343,7 @@ async fn get_liveness(State(sources): State<Sources>) -> Response {
     Json(json!({ "live": true })).into_response()
 }
 
-/// The admin port opens first, and a caller that finds the node ready may use any other port next.
+/// The admin port opens first, and a caller that finds the node ready may use the registry, SQL, Connect or the proxy next.
 async fn wait_for_ports(State(ports_opened): State<Arc<SetOnce<()>>>, request: Request) -> Request {
     ports_opened.wait().await;
     request
