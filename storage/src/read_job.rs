@@ -139,7 +139,7 @@ impl ReadJob {
         let log = &*extent.segment.log.open(&*self.fs, Mode::Read)?;
         let indexed = indexed_position(&*self.fs, &extent.segment, self.from)?;
         let located = match checks {
-            None => self.locate(extent, log, indexed)?,
+            None => self.locate(extent, log, indexed..extent.size)?,
             Some((rules, end)) => match self.locate_among_checked(extent, log, indexed) {
                 None => self.locate_and_check(extent, (log, indexed), rules, end)?,
                 located => located,
@@ -175,21 +175,22 @@ impl ReadJob {
         if checked.is_empty() || self.delivery == ReadDelivery::Copied {
             return None;
         }
-        let located = self.locate(extent, log, indexed).ok()?;
+        let located = self.locate(extent, log, checked.clone()).ok()?;
         located.filter(|(range, _)| {
             !range.is_empty() && checked.start <= range.start && range.end <= checked.end
         })
     }
 
-    /// Finds the batches by their headers. `indexed` is the position that the index names for the offset.
+    /// Finds the batches by their headers, unless the first begins beyond `search`. That range starts at the position that
+    /// the index names for the offset.
     fn locate(
         &self,
         extent: &SegmentExtent,
         log: &dyn File,
-        indexed: u64,
+        search: Range<u64>,
     ) -> Result<Option<BatchRange>, SegmentError> {
         let size = extent.size;
-        let start = confirm_position(&extent.segment, log, size, (self.from, indexed))?;
+        let start = confirm_position(&extent.segment, log, size, (self.from, search.start))?;
         let mut scanner = Scanner::for_headers(log, start, size, HEADER_READ_AHEAD);
         let mut skipped_end = extent.segment.base_offset;
         let (position, first) = loop {
@@ -199,6 +200,9 @@ impl ReadJob {
             self.check_offsets(position, &header, skipped_end)?;
             if header.last_offset() >= self.from {
                 break (position, header);
+            }
+            if position + header.total_size() as u64 >= search.end {
+                return Ok(None);
             }
             skipped_end = header.last_offset() + 1;
         };

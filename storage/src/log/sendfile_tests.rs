@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use klamm_protocol::record::Batches;
+use klamm_protocol::record::{Batch, Batches};
 
-use super::tests::{batch, options};
+use super::tests::{batch, idempotent, options};
 use super::*;
 use crate::sys::{MappedFile, Mode, RealFs};
 use crate::{LogRead, ReadError, io_queue};
@@ -40,9 +40,11 @@ impl OnDisk {
 
     fn fill(&mut self, byte: u8) {
         let batches = (self.log.log_end_offset()..BATCHES).map(|_| batch(&[byte; VALUE_BYTES], 1));
-        self.log
-            .append(batches.collect(), 0, 1000, &mut self.jobs)
-            .unwrap();
+        self.append(batches.collect());
+    }
+
+    fn append(&mut self, batches: Vec<Batch>) {
+        self.log.append(batches, 0, 1000, &mut self.jobs).unwrap();
         while !self.jobs.is_empty() {
             for done in io_queue::run(&self.fs, std::mem::take(&mut self.jobs)) {
                 self.log.on_done(done, &mut self.jobs);
@@ -55,7 +57,11 @@ impl OnDisk {
     }
 
     fn read(&self) -> Result<Bytes, ReadError> {
-        let LogRead::Job(job) = self.log.read(0, BATCHES, 1 << 20, true)? else {
+        self.read_range(0..BATCHES)
+    }
+
+    fn read_range(&self, offsets: std::ops::Range<i64>) -> Result<Bytes, ReadError> {
+        let LogRead::Job(job) = self.log.read(offsets.start, offsets.end, 1 << 20, true)? else {
             panic!("the tail has nothing")
         };
         Ok(job.for_sendfile().run()?.records.to_bytes())
@@ -123,6 +129,21 @@ fn a_replicated_log_checks_a_range_once_unless_its_file_changes() {
     assert!(matches!(for_backup, Err(ReadError::Damaged { .. })));
     file.set_modified(std::time::UNIX_EPOCH).unwrap();
     assert!(matches!(disk.read(), Err(ReadError::Damaged { .. })));
+}
+
+#[test]
+fn batches_behind_a_checked_range_are_checked_wherever_a_read_begins() {
+    let end = BATCHES + 2;
+    for from in 0..end {
+        let mut disk = OnDisk::new();
+        // For the first of these records, the index names the last checked batch.
+        disk.append(vec![idempotent(1, 0, 0, 2)]);
+        disk.log.set_replicated(true);
+        disk.read().unwrap();
+        disk.flip();
+        let read = disk.read_range(from..end);
+        assert!(matches!(read, Err(ReadError::Damaged { .. })), "from {from}");
+    }
 }
 
 #[test]
