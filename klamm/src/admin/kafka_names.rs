@@ -127,6 +127,11 @@ impl Collector for KafkaNames {
             HELP,
             active,
         )?;
+        out.gauge(
+            "kafka_controller_kafkacontroller_fencedbrokercount",
+            HELP,
+            figures.survey.brokers - figures.survey.active_brokers,
+        )?;
         let leaderless = figures.survey.leaderless;
         out.gauge(
             "kafka_controller_kafkacontroller_offlinepartitionscount",

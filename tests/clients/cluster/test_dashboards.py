@@ -3,7 +3,7 @@
 They are not ours to ship. KLAMM_DASHBOARDS names a folder with these files, at any depth:
 
 - strimzi-kafka.json, strimzi-kafka-exporter.json, prometheus-kafka-rules.yaml and prometheus-kafka-exporter-topic-rules-group.yaml,
-  from examples/metrics of Strimzi 1.2 or 1.3;
+  from examples/metrics of Strimzi 1.2 (the alerts may be those of 1.3);
 - kafka_exporter_overview.json, from kafka_exporter.
 """
 
@@ -127,3 +127,7 @@ def test_every_panel_and_alert_has_data_unless_it_reads_the_jvm_or_the_kubelet(t
         print(f"{name}: {len(panels) - len(left_out)} of {len(panels)} have data; the JVM's or the kubelet's: {left_out}")
     ends = 'sum(kafka_topic_partition_current_offset{instance="klamm", topic="orders"})'
     eventually(lambda: [series["value"][1] for series in exporters.ask(ends)] == ["3"], "one instance has the partitions of all brokers")
+    fenced = "max(kafka_controller_kafkacontroller_fencedbrokercount)"
+    assert [series["value"][1] for series in strimzis.ask(fenced)] == ["0"]
+    cluster.nodes[3].kill9()
+    eventually(lambda: [series["value"][1] for series in strimzis.ask(fenced)] == ["1"], "the killed broker counts as fenced")
