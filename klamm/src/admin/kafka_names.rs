@@ -127,10 +127,15 @@ impl Collector for KafkaNames {
             HELP,
             active,
         )?;
+        let brokers = figures
+            .survey
+            .image()
+            .into_iter()
+            .flat_map(|image| image.brokers());
         out.gauge(
             "kafka_controller_kafkacontroller_fencedbrokercount",
             HELP,
-            figures.survey.brokers - figures.survey.active_brokers,
+            brokers.filter(|broker| broker.fenced).count(),
         )?;
         let leaderless = figures.survey.leaderless;
         out.gauge(
