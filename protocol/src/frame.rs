@@ -36,8 +36,9 @@ impl RequestHeader {
     /// # Errors
     /// [`DecodeError::Key`] if the API key is unknown: without it, the header's length is unknown.
     pub fn decode(input: &mut Decoder) -> Result<RequestHeader, DecodeError> {
-        let mut peek = input.clone();
-        let (key, version) = (peek.i16()?, peek.i16()?);
+        let start = input.position();
+        let (key, version) = (input.i16()?, input.i16()?);
+        input.skip_to(start);
         let header_version = request_header_version(key, version).ok_or(DecodeError::Key { key })?;
         RequestHeader::decode_version(input, header_version)
     }

@@ -25,7 +25,7 @@ pub(crate) struct Caller {
     /// Whether other shards have parts of the request too, so that the response goes to the connection's splitter.
     pub is_part: bool,
     /// Set if this is the [`RequestContinuation`](crate::router::RequestContinuation) of a request.
-    pub resumes: Option<ResumePosition>,
+    pub resumes: Option<Box<ResumePosition>>,
 }
 
 impl Caller {

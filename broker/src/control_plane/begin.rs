@@ -58,7 +58,7 @@ impl ControlPlane {
         // Each part of a response is authorized like a request of its own.
         let mut resumes = None;
         if let Request::Rest(rest) = inbound.request {
-            (inbound.request, resumes) = (rest.request, Some(rest.place));
+            (inbound.request, resumes) = (rest.request, Some(Box::new(rest.place)));
         }
         if self.should_disconnect(&connection.listener, &inbound.request) {
             return self.cx.push(Effect::Close(id.connection, CloseReason::Shutdown));

@@ -31,12 +31,14 @@ impl Replicas {
 
 impl ReplicaShard {
     /// Appends the queued markers. Each is reported once it is committed or has failed.
+    #[inline]
     pub fn write_queued_markers(&mut self, cx: &mut Context) {
         while let Some(QueuedMarker { key, marker, number }) = self.markers.pop_front() {
             self.write_marker(cx, key, &marker, number);
         }
     }
 
+    #[inline(never)]
     fn write_marker(&mut self, cx: &mut Context, key: LogKey, marker: &Marker, number: u64) {
         let code = match self.append_marker(cx, key, marker) {
             Ok(Some(committed)) => {

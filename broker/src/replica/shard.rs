@@ -250,15 +250,20 @@ impl ReplicaShard {
 
     fn wake_idle(&mut self) {
         if self.may_wake_idle() {
-            let mut idle = SmallList::<RequestId>::new();
-            for key in self.recent.since(self.idle_seen) {
-                self.fetches.wake_idle(key, &mut idle);
-            }
-            self.idle_seen = self.recent.now();
-            // They go first, so a client that has its acknowledgement never gets a repeated response without its record.
-            for fetch in idle {
-                self.woken.push_front(RequestWakeup::Settled(fetch, Vec::new()));
-            }
+            self.wake_changed();
+        }
+    }
+
+    #[inline(never)]
+    fn wake_changed(&mut self) {
+        let mut idle = SmallList::<RequestId>::new();
+        for key in self.recent.since(self.idle_seen) {
+            self.fetches.wake_idle(key, &mut idle);
+        }
+        self.idle_seen = self.recent.now();
+        // They go first, so a client that has its acknowledgement never gets a repeated response without its record.
+        for fetch in idle {
+            self.woken.push_front(RequestWakeup::Settled(fetch, Vec::new()));
         }
     }
 

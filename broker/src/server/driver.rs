@@ -43,7 +43,13 @@ use crate::{
 /// Events that take this long are logged at the level debug: other clients wait for them.
 const LONG_EVENT_MS: u64 = 5;
 
-/// What an event is called in the log.
+/// What an event is called in the log; `None` unless long events are logged.
+#[inline]
+fn logged_kind(event: &Event) -> Option<&'static str> {
+    tracing::enabled!(tracing::Level::DEBUG).then(|| kind_of(event))
+}
+
+#[cold]
 fn kind_of(event: &Event) -> &'static str {
     match event {
         Event::Request(_, inbound) => {
@@ -232,10 +238,9 @@ impl Driver {
         }
     }
 
+    #[cold]
     fn log_if_long(&self, kind: &str, state_machine: &str, began_ms: u64) {
-        if tracing::enabled!(tracing::Level::DEBUG)
-            && let took_ms @ LONG_EVENT_MS.. = self.clock.elapsed_ms() - began_ms
-        {
+        if let took_ms @ LONG_EVENT_MS.. = self.clock.elapsed_ms() - began_ms {
             tracing::debug!("{kind} held the lock around {state_machine} for {took_ms} ms");
         }
     }
@@ -388,7 +393,7 @@ struct DriverThread<'a> {
     /// Whether a shard still holds batches of `own` that it has not queued for writing.
     is_held: bool,
     /// The responses for `acks=1` so far. Those for the followers may come later in the same run.
-    leader_acks: HeldResponses,
+    leader_acks: Option<HeldResponses>,
 }
 
 impl<'a> DriverThread<'a> {
@@ -401,7 +406,7 @@ impl<'a> DriverThread<'a> {
             unwoken: WriterSet::default(),
             left: None,
             is_held: false,
-            leader_acks: HeldResponses::default(),
+            leader_acks: None,
         }
     }
 
@@ -414,9 +419,9 @@ impl<'a> DriverThread<'a> {
             let left = self.left.take().unwrap_or_default();
             self.driver.inline_writer.call(left, self.own.map(|(id, _)| id));
         }
-        self.driver
-            .follower_sends
-            .hold(std::mem::take(&mut self.leader_acks));
+        if let Some(leader_acks) = self.leader_acks.take() {
+            self.driver.follower_sends.hold(leader_acks);
+        }
     }
 
     /// Delivers a response, or keeps it until the followers have theirs.
@@ -426,7 +431,7 @@ impl<'a> DriverThread<'a> {
         };
         let is_produce = matches!(response.response, Response::Produce(_));
         if is_produce && mailbox.wants_leader_acks.load(Ordering::Relaxed) {
-            return self.leader_acks.push(mailbox, id.sequence, response);
+            return (self.leader_acks.get_or_insert_default()).push(mailbox, id.sequence, response);
         }
         mailbox.respond(id.sequence, Some(response));
         if mailbox.is_of_follower.load(Ordering::Relaxed) {
@@ -503,7 +508,7 @@ impl RoutingDriver for DriverThread<'_> {
         effects: &mut Vec<Effect>,
     ) {
         self.allow_inline_writes(&first);
-        let (driver, kind) = (self.driver, kind_of(&first));
+        let (driver, kind) = (self.driver, logged_kind(&first));
         let is_sender =
             |own: &ConnectionId| matches!(&first, Event::Visit(message) if message.id.connection == *own);
         let sender = self.own.map(|(own, _)| own).filter(is_sender);
@@ -511,7 +516,9 @@ impl RoutingDriver for DriverThread<'_> {
         let deadline_ms = slot.with(|shard| {
             let now = driver.clock.now();
             shard.handle_all(now, &mut std::iter::once(first).chain(later), effects);
-            driver.log_if_long(kind, "a shard", now.elapsed_ms);
+            if let Some(kind) = kind {
+                driver.log_if_long(kind, "a shard", now.elapsed_ms);
+            }
             self.queue_jobs(effects, |io_queue, emptied| shard.reuse(io_queue, emptied));
             if driver.follower_sends.is_needed() {
                 self.respond_to_followers(effects);
@@ -527,9 +534,11 @@ impl RoutingDriver for DriverThread<'_> {
         let driver = self.driver;
         let mut control_plane = driver.shards.lock_control_plane(&driver.control_plane);
         let sample = driver.busy.sample();
-        let (now, kind) = (driver.clock.now(), kind_of(&event));
+        let (now, kind) = (driver.clock.now(), logged_kind(&event));
         control_plane.handle(now, event, effects);
-        driver.log_if_long(kind, "the state machine", now.elapsed_ms);
+        if let Some(kind) = kind {
+            driver.log_if_long(kind, "the state machine", now.elapsed_ms);
+        }
         driver.to_quorum.pass_on(effects, None);
         self.queue_jobs(effects, |_, _| {});
         driver.publish(&control_plane);

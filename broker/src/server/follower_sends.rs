@@ -106,9 +106,6 @@ impl FollowerSends {
 
     /// Delivers the responses once each busy connection has had a further turn.
     pub(super) fn hold(&self, responses: HeldResponses) {
-        if responses.0.is_empty() {
-            return;
-        }
         let responses = Arc::new(responses);
         for connection in lock(&self.state).busy.values_mut() {
             connection.held.push(Arc::clone(&responses));
@@ -172,7 +169,11 @@ mod tests {
         let mut held = HeldResponses::default();
         held.push(Arc::clone(&producer), 0, response);
         sends.hold(held);
-        move || producer.take(false, |_, _, _| {}).0.is_some()
+        move || {
+            let mut responses = Default::default();
+            producer.take(false, &mut responses, |_, _, _| {});
+            !responses.is_empty()
+        }
     }
 
     fn take_turn(sends: &FollowerSends, id: ConnectionId) {

@@ -100,7 +100,7 @@ pub(super) type Responses = SmallList<(u64, Option<Outbound>)>;
 
 #[derive(Default)]
 struct MailboxContent {
-    responses: Option<Responses>,
+    responses: Responses,
     /// The times at which requests reached each stage. The connection usually reads them with the next response.
     stages: SmallVec<(u64, ProduceStage, Instant), 2>,
     /// Whether the connection is woken for [`ProduceStage::Written`], to free the memory of a request.
@@ -109,26 +109,29 @@ struct MailboxContent {
 }
 
 impl Mailbox {
-    /// Takes the responses that have arrived, and the reason to close the connection if there is one. `reached` gets
-    /// the stages of requests, by their sequence. `awaits_writes` applies until the next call.
+    /// Moves the responses that have arrived to `responses`, which has to be empty. Returns the reason to close the
+    /// connection if there is one. `reached` gets the stages of requests, by their sequence. `awaits_writes` applies
+    /// until the next call.
     pub(super) fn take(
         &self,
         awaits_writes: bool,
+        responses: &mut Responses,
         mut reached: impl FnMut(u64, ProduceStage, Instant),
-    ) -> (Option<Responses>, Option<DisconnectReason>) {
+    ) -> Option<DisconnectReason> {
+        debug_assert!(responses.is_empty(), "no response is overwritten");
         let mut content = lock(&self.content);
         content.awaits_writes = awaits_writes;
         for (sequence, stage, at) in std::mem::take(&mut content.stages) {
             reached(sequence, stage, at);
         }
-        (content.responses.take(), content.closing.take())
+        if !content.responses.is_empty() {
+            *responses = std::mem::take(&mut content.responses);
+        }
+        content.closing.take()
     }
 
     pub(super) fn respond(&self, sequence: u64, response: Option<Outbound>) {
-        lock(&self.content)
-            .responses
-            .get_or_insert_default()
-            .push((sequence, response));
+        lock(&self.content).responses.push((sequence, response));
         self.waiter.wake.notify_one();
     }
 

@@ -117,6 +117,9 @@ impl RequestMemory {
                 Some(own) if *own > bytes => *own -= bytes,
                 _ => drop(state.used_by.remove(account)),
             }
+            if state.blocked.is_empty() {
+                return;
+            }
             std::mem::take(&mut state.blocked)
         };
         for wake in blocked {

@@ -52,6 +52,9 @@ use crate::small_list::SmallList;
 use crate::{ConnectionId, ConnectionInfo, Event};
 use submit::SplitRequests;
 
+/// The logger that gets a line for each request.
+const REQUEST_LOGGER: &str = "kafka.request.logger";
+
 /// The longest sleep of a connection without a deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
@@ -344,7 +347,7 @@ impl Session {
             self.submit_chunk(chunk.0, chunk.1);
         }
         let mut progress = self.take_responses()?;
-        progress |= self.begin_requests();
+        progress |= !self.order.is_idle() && self.begin_requests();
         if self.writer.waiting() > 0 {
             let written = self
                 .writer
@@ -428,21 +431,24 @@ impl Session {
         let is_charged =
             |in_flight: &InFlightRequest| in_flight.charge.bytes() > 0 || in_flight.charge.slot().is_some();
         let awaits_writes = self.in_flight.iter().any(is_charged);
-        let (responses, closing) = self.mailbox.take(awaits_writes, |sequence, stage, at| {
-            let place = self.order.place(sequence);
-            if let Some(in_flight) = place.and_then(|place| self.in_flight.get_mut(place)) {
-                in_flight.timing.reach(stage, at.into());
-                // A Produce that waits for a slow follower must not keep memory from those of other partitions.
-                if stage == ProduceStage::Written {
-                    in_flight.charge.release_all();
+        let mut responses = Responses::new();
+        let closing = self
+            .mailbox
+            .take(awaits_writes, &mut responses, |sequence, stage, at| {
+                let place = self.order.place(sequence);
+                if let Some(in_flight) = place.and_then(|place| self.in_flight.get_mut(place)) {
+                    in_flight.timing.reach(stage, at.into());
+                    // A Produce that waits for a slow follower must not keep memory from those of other partitions.
+                    if stage == ProduceStage::Written {
+                        in_flight.charge.release_all();
+                    }
                 }
-            }
-        });
-        let mut progress = responses.is_some();
+            });
+        let mut progress = !responses.is_empty();
         // Most rounds have no response.
         let now = LazyCell::new(Instant::now);
-        if let Some(responses) = responses {
-            self.note_responses(responses, *now);
+        if progress {
+            self.note_responses(&mut responses, *now);
         }
         while self.writer.waiting() < GATHERED_BYTES_MAX {
             let Some((_, response)) = self.order.leave() else {
@@ -451,7 +457,9 @@ impl Session {
             progress = true;
             if let Some(in_flight) = self.in_flight.pop_front() {
                 self.shared.meters.record_sent(&in_flight.timing, *now);
-                self.log_request(&in_flight.timing, *now);
+                if tracing::enabled!(target: REQUEST_LOGGER, tracing::Level::DEBUG) {
+                    self.log_request(&in_flight.timing, *now);
+                }
                 self.trace(in_flight, *now);
             }
             if let Some(outbound) = &response {
@@ -471,8 +479,8 @@ impl Session {
         Ok(progress)
     }
 
-    fn note_responses(&mut self, responses: Responses, now: Instant) {
-        for (sequence, response) in responses {
+    fn note_responses(&mut self, responses: &mut Responses, now: Instant) {
+        for (sequence, response) in responses.drain(..) {
             let in_flight = (self.order.place(sequence)).and_then(|place| self.in_flight.get_mut(place));
             if let Some(InFlightRequest { timing, subject, .. }) = in_flight {
                 timing.mark_responded(now);
@@ -490,10 +498,11 @@ impl Session {
     }
 
     /// Logs a completed request, as Kafka's request logger does, but without its contents: they may be secret.
+    #[cold]
     fn log_request(&self, timing: &RequestTiming, now: Instant) {
         let [waited_us, handled_us, disk_us, replicas_us, left_us] = timing.parts_us(now);
         tracing::debug!(
-            target: "kafka.request.logger",
+            target: REQUEST_LOGGER,
             api = timing.api(),
             client_id = self.client.as_ref().map_or("", CounterHandle::id),
             principal = &*self.principal,
@@ -801,7 +810,7 @@ impl Session {
             biased;
             () = wake.notified() => return Ok(()),
             ready = async { match interest {
-                Some(interest) => stream.ready(interest).await.map(|_| ()),
+                Some(interest) => stream.ready(interest).await,
                 None => std::future::pending().await,
             }} => return ready.map_err(DisconnectReason::Send),
             () = sleep => {}

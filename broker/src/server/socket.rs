@@ -1,12 +1,15 @@
 //! [`Socket`]: the stream under a connection.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
+use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes};
 use klamm_storage::sys::MappedFile;
-use tokio::io::{Interest, Ready};
+use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
+use tokio::task::coop::unconstrained;
 
 use super::tls::TlsSocket;
 
@@ -22,12 +25,37 @@ pub(super) enum Socket {
 
 impl Socket {
     /// Waits until the stream can be read or written, as `interest` says.
-    pub(super) async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+    ///
+    /// Only one task may wait, which saves tokio a list of waiters. The wait is exempt from tokio's budget, since a
+    /// connection has to yield in [its own way](super::time_slice::yield_thread).
+    pub(super) fn ready(&self, interest: Interest) -> impl Future<Output = io::Result<()>> {
+        unconstrained(poll_fn(move |cx| {
+            if interest.is_readable()
+                && let ready @ Poll::Ready(_) = self.poll_read_ready(cx)
+            {
+                return ready;
+            }
+            match interest.is_writable() {
+                true => self.poll_write_ready(cx),
+                false => Poll::Pending,
+            }
+        }))
+    }
+
+    fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Socket::Tcp(stream) => stream.ready(interest).await,
-            Socket::Tls(socket) if interest.is_readable() && socket.has_buffered() => Ok(Ready::READABLE),
-            Socket::Tls(socket) => socket.stream().ready(interest).await,
-            Socket::Pipe(stream) => stream.ready(interest).await,
+            Socket::Tcp(stream) => stream.poll_read_ready(cx),
+            Socket::Tls(socket) if socket.has_buffered() => Poll::Ready(Ok(())),
+            Socket::Tls(socket) => socket.stream().poll_read_ready(cx),
+            Socket::Pipe(stream) => stream.poll_read_ready(cx),
+        }
+    }
+
+    fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Socket::Tcp(stream) => stream.poll_write_ready(cx),
+            Socket::Tls(socket) => socket.stream().poll_write_ready(cx),
+            Socket::Pipe(stream) => stream.poll_write_ready(cx),
         }
     }
 

@@ -92,7 +92,7 @@ pub(crate) struct WaitForBytes<T> {
     by_session: BTreeMap<i32, WaitId>,
     kept: BTreeMap<ConnectionId, KeptKeys>,
     kept_key_count: usize,
-    /// Entries by their number of partitions.
+    /// Entries by their number of partitions, unless they have none of their own.
     by_size: BTreeSet<(usize, WaitId)>,
     keys: usize,
     quota: EntryQuota,
@@ -160,9 +160,11 @@ impl<T> WaitForBytes<T> {
             partitions => partitions,
         };
         let keys = partitions.keys();
-        self.by_size.insert((keys.len(), id));
-        self.keys += keys.len();
-        self.quota.set_count(self.keys);
+        if !keys.is_empty() {
+            self.by_size.insert((keys.len(), id));
+            self.keys += keys.len();
+            self.quota.set_count(self.keys);
+        }
         self.idle += usize::from(reader == Reader::Idle);
         match &partitions {
             Watched::Keys(keys) => self
@@ -336,9 +338,11 @@ impl<T> WaitForBytes<T> {
         let entry = self.entries.remove(&id)?;
         self.index.remove(id, entry.wait_limit);
         let keys = entry.partitions.keys();
-        self.by_size.remove(&(keys.len(), id));
-        self.keys -= keys.len();
-        self.quota.set_count(self.keys);
+        if !keys.is_empty() {
+            self.by_size.remove(&(keys.len(), id));
+            self.keys -= keys.len();
+            self.quota.set_count(self.keys);
+        }
         self.idle -= usize::from(entry.reader == Reader::Idle);
         if let (Watched::Kept(_), Some(connection)) = (&entry.partitions, entry.wait_limit.connection) {
             self.kept.entry(connection).and_modify(|kept| kept.entry = None);

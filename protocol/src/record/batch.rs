@@ -1,6 +1,6 @@
 //! A record batch: a header that the broker changes, and a body that it never changes.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::compression::Compression;
 use super::crc;
@@ -26,7 +26,7 @@ impl Batch {
     ///
     /// # Errors
     /// All of [`BatchError`].
-    pub fn parse(bytes: Bytes) -> Result<Batch, BatchError> {
+    pub fn parse(mut bytes: Bytes) -> Result<Batch, BatchError> {
         let header = BatchHeader::decode(&bytes)?;
         let size = header.total_size();
         if size > bytes.len() {
@@ -42,9 +42,13 @@ impl Batch {
                 computed,
             });
         }
-        let head = bytes.slice(..BatchHeader::SIZE);
-        let body = bytes.slice(BatchHeader::SIZE..size);
-        Ok(Batch { header, head, body })
+        let head = bytes.split_to(BatchHeader::SIZE);
+        bytes.truncate(size - BatchHeader::SIZE);
+        Ok(Batch {
+            header,
+            head,
+            body: bytes,
+        })
     }
 
     /// Combines header and body; computes length and CRC.
@@ -199,7 +203,7 @@ impl Iterator for Batches {
         }
         let batch = Batch::parse(self.rest.clone());
         match &batch {
-            Ok(batch) => drop(self.rest.split_to(batch.size())),
+            Ok(batch) => self.rest.advance(batch.size()),
             Err(_) => self.rest.clear(),
         }
         Some(batch)

@@ -41,8 +41,8 @@ impl ReplicaClaim {
         let state = cx.partition_state(key.topic_id, key.partition);
         // The leader may not know of its registration either.
         let is_broker =
-            cx.image.broker(self.id).is_some() || self.broker_epoch > cx.metadata_index.cast_signed();
-        is_broker && state.is_some_and(|state| !state.replicas.contains(&self.id))
+            || cx.image.broker(self.id).is_some() || self.broker_epoch > cx.metadata_index.cast_signed();
+        state.is_some_and(|state| !state.replicas.contains(&self.id)) && is_broker()
     }
 
     /// Whether the broker's records before the start of the leader's log may be wrong. They are right if it may lead,

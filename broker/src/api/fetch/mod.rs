@@ -148,7 +148,7 @@ pub(crate) struct PartitionResult {
     /// The reader has everything: the session checks the partition again only after a change.
     is_settled: bool,
     /// Looks up the aborted transactions among the records.
-    aborted_job: Option<AbortedJob>,
+    aborted_job: Option<Box<AbortedJob>>,
     aborted: Vec<AbortedTransaction>,
 }
 

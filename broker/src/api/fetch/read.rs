@@ -210,7 +210,7 @@ impl Handler<'_> {
                     .read(self.cx, (key, partition), offsets, (limit, at_least_one), reading)?
             }
         };
-        outcome.aborted_job = aborted_job;
+        outcome.aborted_job = aborted_job.map(Box::new);
         Ok((outcome, Some(read)))
     }
 

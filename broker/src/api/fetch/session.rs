@@ -676,8 +676,7 @@ impl FetchSession {
         let Some(position) = self.positions.get(&key).copied() else {
             return true;
         };
-        let mut entry = self.order.remove(&position).expect("every place is taken");
-        self.unsettled.remove(&position);
+        let entry = self.order.get_mut(&position).expect("every place is taken");
         let failed = summaries.error != ErrorCode::NONE;
         let news = entry.is_news(&summaries);
         // While a partition has an error, every response names it. The first response after that names it once more.
@@ -685,23 +684,27 @@ impl FetchSession {
         entry.error = failed || summaries.diverges;
         entry.high_watermark = summaries.high_watermark;
         entry.log_start_offset = summaries.log_start_offset;
-        let position = if summaries.has_records {
-            let last = self.next_position;
-            self.next_position += 1;
-            self.positions.insert(key, last);
-            last
-        } else {
-            position
-        };
-        if let Some(key) = entry.key {
-            self.by_key.insert(key, position);
-        }
         // A topic of the same name may have replaced this one: the next request looks it up.
-        if !summaries.is_settled || summaries.key != entry.key {
-            self.unsettled.insert(position);
+        match !summaries.is_settled || summaries.key != entry.key {
+            true => self.unsettled.insert(position),
+            false => self.unsettled.remove(&position),
+        };
+        if summaries.has_records && position + 1 != self.next_position {
+            self.move_to_end(key, position);
         }
-        self.order.insert(position, entry);
         news
+    }
+
+    fn move_to_end(&mut self, name: (TopicRef, i32), position: u64) {
+        let (entry, last) = (self.order.remove(&position), self.next_position);
+        let entry = entry.expect("every place is taken");
+        self.next_position += 1;
+        self.positions.insert(name, last);
+        self.by_key.extend(entry.key.map(|key| (key, last)));
+        if self.unsettled.remove(&position) {
+            self.unsettled.insert(last);
+        }
+        self.order.insert(last, entry);
     }
 }
 

@@ -109,7 +109,7 @@ impl<D: EventSink> PeerChannel<D> {
         let within = Duration::from_millis(call.timeout_ms);
         match self.open.as_mut().filter(|open| open.carries(&call)) {
             Some(open) => open.connection.send(call, within),
-            None => Box::pin(self.connect_and_send(call, within)).await,
+            None => self.boxed_connect_and_send(call, within).await,
         }
     }
 
@@ -124,6 +124,13 @@ impl<D: EventSink> PeerChannel<D> {
         };
         unreached.queued_calls -= 1;
         unreached.address == call.to
+    }
+
+    /// The future has kilobytes, which neither the task nor the stack frame of each request should have.
+    #[cold]
+    #[inline(never)]
+    fn boxed_connect_and_send(&mut self, call: PeerCall, within: Duration) -> impl Future<Output = ()> {
+        Box::pin(self.connect_and_send(call, within))
     }
 
     async fn connect_and_send(&mut self, call: PeerCall, within: Duration) {
