@@ -402,6 +402,7 @@ impl Context {
     }
 
     /// Sends a request to another broker. `about` says which module handles the reply.
+    #[inline]
     pub fn send(
         &mut self,
         (to, channel): (Peer, Channel),
@@ -475,6 +476,7 @@ impl Context {
 
     /// Hands out all effects, disk work first: responses may depend on it, never the other way round. The jobs of one
     /// event for one I/O queue leave as one effect, so that the I/O queue can merge them.
+    #[inline]
     pub fn drain(&mut self, effects: &mut Vec<Effect>) {
         for (io_queue, jobs) in &mut self.io_queues {
             if !jobs.is_empty() {

@@ -57,6 +57,7 @@ impl Event {
     /// The shard that takes this event: it waits for the result of the job or of the request to another broker, or it
     /// has the log of the I/O completions. `None` if the control plane takes the event. The completions in one event
     /// must be for logs of one shard.
+    #[inline]
     pub fn shard(&self, sharding: Sharding) -> Option<ShardId> {
         match self {
             Event::Lane(io_queue, dones) if *io_queue != IoQueueId::METADATA => {

@@ -234,6 +234,7 @@ impl Broker {
 
     /// Whether a replica's log directory has space for records. If the directory is not known (`None`), all directories
     /// must have space.
+    #[inline]
     pub fn has_room(&self, directory: Option<Uuid>) -> bool {
         match directory {
             Some(directory) => !self.full_directory_ids.contains(&directory),
@@ -325,6 +326,7 @@ impl ConfigResource {
 
 impl MetadataImage {
     /// A topic by id.
+    #[inline]
     pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
@@ -335,6 +337,7 @@ impl MetadataImage {
     }
 
     /// A topic by name.
+    #[inline]
     pub fn topic_by_name(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics_by_name.get(name)
     }
@@ -361,6 +364,7 @@ impl MetadataImage {
     }
 
     /// A broker.
+    #[inline]
     pub fn broker(&self, id: BrokerId) -> Option<&Arc<Broker>> {
         self.brokers.get(&id)
     }

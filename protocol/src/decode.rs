@@ -134,16 +134,19 @@ impl Decoder {
     }
 
     /// One byte: 0 is false, anything else true.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         Ok(self.i8()? != 0)
     }
 
     /// Eight bits, signed.
+    #[inline]
     pub fn i8(&mut self) -> Result<i8, DecodeError> {
         Ok(i8::from_be_bytes(self.array_of()?))
     }
 
     /// Big-endian, like all numbers of fixed size.
+    #[inline]
     pub fn i16(&mut self) -> Result<i16, DecodeError> {
         Ok(i16::from_be_bytes(self.array_of()?))
     }
@@ -154,6 +157,7 @@ impl Decoder {
     }
 
     /// Big-endian.
+    #[inline]
     pub fn i32(&mut self) -> Result<i32, DecodeError> {
         Ok(i32::from_be_bytes(self.array_of()?))
     }
@@ -164,6 +168,7 @@ impl Decoder {
     }
 
     /// Big-endian.
+    #[inline]
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
         Ok(i64::from_be_bytes(self.array_of()?))
     }
@@ -174,6 +179,7 @@ impl Decoder {
     }
 
     /// 16 bytes.
+    #[inline]
     pub fn uuid(&mut self) -> Result<Uuid, DecodeError> {
         Ok(Uuid(self.array_of()?))
     }
@@ -246,6 +252,7 @@ impl Decoder {
     }
 
     /// As [`Decoder::byte_string`]; length -1 (compact: 0) is null.
+    #[inline]
     pub fn nullable_byte_string(&mut self, flexible: bool) -> Result<Option<Bytes>, DecodeError> {
         let length = self.long_length(flexible)?;
         self.take_nullable(length)
@@ -307,6 +314,7 @@ impl Decoder {
     }
 
     /// The number of tagged fields that follow.
+    #[inline]
     pub fn tag_count(&mut self) -> Result<u32, DecodeError> {
         let count = self.unsigned_varint()?;
         if count > Decoder::MAX_TAGGED_FIELDS {
@@ -320,6 +328,7 @@ impl Decoder {
     }
 
     /// A field's tag, and the position at which its content must end.
+    #[inline]
     pub fn tag(&mut self) -> Result<(u32, usize), DecodeError> {
         let tag = self.unsigned_varint()?;
         let size = i64::from(self.unsigned_varint()?);
@@ -342,6 +351,7 @@ impl Decoder {
     }
 
     /// Skips all tagged fields, for a struct that has none of its own.
+    #[inline]
     pub fn skip_tags(&mut self) -> Result<(), DecodeError> {
         for _ in 0..self.tag_count()? {
             let (_, end) = self.tag()?;
@@ -363,10 +373,12 @@ impl Decoder {
         Ok(*bytes)
     }
 
+    #[inline]
     fn compact_length(&mut self) -> Result<i64, DecodeError> {
         Ok(i64::from(self.unsigned_varint()?) - 1)
     }
 
+    #[inline]
     fn long_length(&mut self, flexible: bool) -> Result<i64, DecodeError> {
         if flexible {
             self.compact_length()
@@ -375,6 +387,7 @@ impl Decoder {
         }
     }
 
+    #[inline]
     fn take_nullable(&mut self, length: i64) -> Result<Option<Bytes>, DecodeError> {
         if length == -1 {
             return Ok(None);
@@ -391,6 +404,7 @@ impl Decoder {
     }
 
     /// Checks that a length is not larger than the rest of the input.
+    #[inline]
     fn checked_length(&self, length: i64) -> Result<usize, DecodeError> {
         let Ok(length) = usize::try_from(length) else {
             cold_path();

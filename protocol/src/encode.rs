@@ -61,6 +61,7 @@ impl Encoder {
     const INITIAL_BYTES: usize = 512;
 
     /// An empty encoder.
+    #[inline]
     pub fn new() -> Encoder {
         let small = Vec::with_capacity(Encoder::INITIAL_BYTES);
         Encoder {
@@ -103,6 +104,7 @@ impl Encoder {
     ///
     /// # Errors
     /// The parts, if some bytes were kept by reference.
+    #[inline]
     pub fn finish_unshared(self) -> Result<Vec<u8>, Vec<Bytes>> {
         match self.large.is_empty() {
             true => Ok(self.small),
@@ -120,6 +122,7 @@ impl Encoder {
     }
 
     /// Writes the frame's length into the four bytes reserved at its start.
+    #[inline]
     pub(crate) fn set_frame_length(&mut self) -> Result<(), EncodeError> {
         let length = self.len() - 4;
         let value = i32::try_from(length).map_err(|_| EncodeError::Length { length })?;
@@ -128,16 +131,19 @@ impl Encoder {
     }
 
     /// One byte, 1 for true.
+    #[inline]
     pub fn bool(&mut self, value: bool) {
         self.small.push(u8::from(value));
     }
 
     /// Eight bits.
+    #[inline]
     pub fn i8(&mut self, value: i8) {
         self.small.extend_from_slice(&value.to_be_bytes());
     }
 
     /// Big-endian, like all numbers of fixed size.
+    #[inline]
     pub fn i16(&mut self, value: i16) {
         self.small.extend_from_slice(&value.to_be_bytes());
     }
@@ -148,6 +154,7 @@ impl Encoder {
     }
 
     /// Big-endian.
+    #[inline]
     pub fn i32(&mut self, value: i32) {
         self.small.extend_from_slice(&value.to_be_bytes());
     }
@@ -158,6 +165,7 @@ impl Encoder {
     }
 
     /// Big-endian.
+    #[inline]
     pub fn i64(&mut self, value: i64) {
         self.small.extend_from_slice(&value.to_be_bytes());
     }
@@ -168,6 +176,7 @@ impl Encoder {
     }
 
     /// 16 bytes.
+    #[inline]
     pub fn uuid(&mut self, value: Uuid) {
         self.small.extend_from_slice(&value.0);
     }
@@ -247,6 +256,7 @@ impl Encoder {
     }
 
     /// As [`Encoder::records`], or null.
+    #[inline]
     pub fn nullable_records(&mut self, flexible: bool, records: Option<&Records>) -> Result<(), EncodeError> {
         match records {
             Some(records) => self.records(flexible, records),

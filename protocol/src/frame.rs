@@ -35,6 +35,7 @@ impl RequestHeader {
     ///
     /// # Errors
     /// [`DecodeError::Key`] if the API key is unknown: without it, the header's length is unknown.
+    #[inline]
     pub fn decode(input: &mut Decoder) -> Result<RequestHeader, DecodeError> {
         let start = input.position();
         let (key, version) = (input.i16()?, input.i16()?);

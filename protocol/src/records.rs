@@ -56,6 +56,7 @@ impl Records {
     ///
     /// # Errors
     /// The records themselves, if they were made from bytes.
+    #[inline]
     pub fn into_batches(self) -> Result<Vec<Batch>, Records> {
         match self.parts {
             Parts::Parsed(parsed) => Ok(parsed.1),
@@ -64,6 +65,7 @@ impl Records {
     }
 
     /// The parts in order; empty without records.
+    #[inline]
     pub fn parts(&self) -> &[Bytes] {
         match &self.parts {
             Parts::One(part) => part,
@@ -73,11 +75,13 @@ impl Records {
     }
 
     /// The total size of all parts.
+    #[inline]
     pub fn len(&self) -> usize {
         self.parts().iter().map(Bytes::len).sum()
     }
 
     /// Whether there are no bytes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.parts().iter().all(Bytes::is_empty)
     }
@@ -97,6 +101,7 @@ impl Records {
     }
 
     /// All bytes in one buffer; copies only if there are several parts.
+    #[inline]
     pub fn to_bytes(&self) -> Bytes {
         match self.parts() {
             [] => Bytes::new(),

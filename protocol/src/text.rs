@@ -28,6 +28,7 @@ impl Str {
 
     /// Makes text from bytes. As in Java, invalid UTF-8 becomes `U+FFFD`, so that clients with Latin-1 names
     /// can be served.
+    #[inline]
     pub fn from_utf8_lossy(bytes: Bytes) -> Str {
         if bytes.is_ascii() {
             return Str(bytes);

@@ -84,6 +84,7 @@ impl ClusterConfig {
     }
 
     /// Whether a client reaches the cluster through a tunnel to the loopback address of one broker.
+    #[inline]
     pub fn is_tunnelled(&self, client: &ConnectionInfo) -> bool {
         // A pipe inside the process has no port.
         self.relay_listeners.iter().any(|name| **name == *client.listener)

@@ -50,6 +50,7 @@ impl Caller {
     }
 
     /// The sender, if Kafka 4.0 would refuse its version of the API `key`.
+    #[inline]
     pub fn old_sender(&self, key: i16) -> Option<Sender> {
         Sender::of(self.id.connection, self.client_id.as_ref(), key, self.version)
     }

@@ -34,6 +34,7 @@ pub struct FlowState {
 impl FlowState {
     /// Whether the connection reads further requests. It does not while the client does not read its responses. And a
     /// client that pipelines behind a request that may take long, such as a Fetch, must not hold much memory meanwhile.
+    #[inline]
     pub fn may_read(&self, order: &Connection) -> bool {
         let has_read_ahead =
             order.is_blocked() && (order.waiting_bytes() >= READ_AHEAD || self.is_amid_large);
@@ -105,6 +106,7 @@ impl Timeouts {
     }
 
     /// The timeouts that run, with their ends.
+    #[inline]
     fn running(&self, standing: &FlowState, order: &Connection) -> impl Iterator<Item = (Timeout, Duration)> {
         let frame_end = self.frame_progress + FRAME_PROGRESS;
         let max_idle = self.max_idle.filter(|_| standing.is_idle(order));
@@ -125,6 +127,7 @@ impl Timeouts {
     }
 
     /// When the timeouts have to be checked again, unless something happens.
+    #[inline]
     pub fn deadline(&self, standing: &FlowState, order: &Connection, now: Duration) -> Option<Duration> {
         // Other connections may begin to wait for the memory that a frame holds.
         let look = if self.pace.is_some() {

@@ -68,6 +68,7 @@ impl Connection {
     }
 
     /// Bytes of requests that have not begun.
+    #[inline]
     pub fn waiting_bytes(&self) -> usize {
         let frames = self
             .requests
@@ -106,6 +107,7 @@ impl Connection {
     }
 
     /// Whether the next request that has not begun joins a follower's pipeline.
+    #[inline]
     pub(crate) fn next_is_pipelined(&self) -> bool {
         let next = self.requests.get(self.begun).map(|request| &request.state);
         matches!(next, Some(State::Waiting(frame)) if is_fetch(frame)) && self.accepts_pipelined()
@@ -132,6 +134,7 @@ impl Connection {
     }
 
     /// The next request that may begin, with its sequence.
+    #[inline]
     pub fn begin(&mut self) -> Option<(u64, Bytes)> {
         let next = self.begun;
         let is_produce = self.requests.get(next)?.is_produce;
@@ -180,6 +183,7 @@ impl Connection {
 
     /// The pipelined Fetch whose turn has come, with its sequence. Call it after requests have begun or responses have
     /// left.
+    #[inline]
     pub fn next_fetch(&mut self) -> Option<(u64, Inbound)> {
         Some((self.first, self.pipeline.as_mut()?.pop(self.first)?))
     }
@@ -254,6 +258,7 @@ impl Connection {
 
     /// The oldest request, if it has its response: its sequence, and what to send. Taking it allows the requests behind
     /// it to begin.
+    #[inline]
     pub fn leave(&mut self) -> Option<(u64, Option<Outbound>)> {
         if !matches!(self.requests.front()?.state, State::Completed(_)) {
             return None;

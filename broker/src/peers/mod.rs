@@ -177,6 +177,7 @@ impl PeerCall {
     /// The number of the extra connection that this call uses; `None` for its channel's usual one. A Produce between
     /// brokers carries dead letters, which wait for the followers of their topic. So they share no connection with
     /// other requests, and seldom one with another topic. Markers, checks and share states have a pool each.
+    #[inline]
     pub fn side_connection(&self) -> Option<u64> {
         if let Some(pooled) = PooledConnection::number_in(self.id) {
             return Some(DEAD_LETTER_CONNECTIONS + u64::from(pooled));
@@ -206,6 +207,7 @@ impl PeerCall {
 
     /// The reply to this call. It verifies the records that a follower has fetched, so call it outside the state
     /// machine's lock.
+    #[inline]
     pub fn reply(&self, mut result: Result<PeerResponse, ConnectionError>) -> PeerReply {
         if let (Channel::Replica, Ok(PeerResponse::Fetch(response))) = (self.channel, &mut result) {
             replicated::verify(response);

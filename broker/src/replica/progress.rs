@@ -55,6 +55,7 @@ impl ReplicaShard {
     }
 
     /// Handles an I/O completion that [`ReplicaShard::split_completions`] has left.
+    #[inline]
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
         self.on_done(io_queue, &done);
         self.on_log_done(cx, io_queue, done);

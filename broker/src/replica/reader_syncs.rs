@@ -57,6 +57,7 @@ impl AwaitedLogs {
 
 impl ReplicaShard {
     /// Whether a client's Fetch waits until its records are synced, so that no other record can get their offsets.
+    #[inline]
     pub fn reads_synced(&self, cx: &Context, caller: &Caller, key: LogKey) -> bool {
         match caller.client_id.as_deref() {
             // A standby reads all partitions, and notices a loss itself. But its link has to stop then, so it waits for

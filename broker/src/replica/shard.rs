@@ -147,6 +147,7 @@ impl ReplicaShard {
     }
 
     /// Whether followers that are not in sync get no records of throttled partitions now.
+    #[inline]
     pub fn is_throttled(&self, cx: &Context) -> bool {
         let (config, now_ms) = (&cx.config.replication, cx.now.elapsed_ms);
         config.limits_leader()
@@ -268,6 +269,7 @@ impl ReplicaShard {
     }
 
     /// Makes a Fetch wait until its `reader` can read `missing` more bytes in `partitions` together.
+    #[inline]
     pub fn wait_for_bytes(
         &mut self,
         cx: &mut Context,

@@ -247,6 +247,7 @@ served! {
 }
 
 /// The row of an API, if it is supported.
+#[inline]
 pub fn served(key: i16) -> Option<&'static SupportedApi> {
     row_of(key).map(|row| &SERVED[row])
 }

@@ -154,6 +154,7 @@ impl FrameReader {
 
     /// Whether other connections wait for memory that the incomplete frame holds: the large slot, or part of the
     /// budget.
+    #[inline]
     pub(super) fn delays_others(&self) -> bool {
         self.partial
             .as_ref()

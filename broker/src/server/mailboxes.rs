@@ -31,6 +31,7 @@ pub(super) struct Mailboxes {
 struct Stripe(Mutex<BTreeMap<ConnectionId, Arc<Mailbox>>>);
 
 impl Mailboxes {
+    #[inline]
     fn stripe(&self, id: ConnectionId) -> MutexGuard<'_, BTreeMap<ConnectionId, Arc<Mailbox>>> {
         lock(&self.stripes[id.0 as usize % self.stripes.len()].0)
     }
@@ -130,6 +131,7 @@ impl Mailbox {
         content.closing.take()
     }
 
+    #[inline]
     pub(super) fn respond(&self, sequence: u64, response: Option<Outbound>) {
         lock(&self.content).responses.push((sequence, response));
         self.waiter.wake.notify_one();

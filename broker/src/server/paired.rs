@@ -34,6 +34,7 @@ enum TaskState {
 }
 
 impl PairedTask {
+    #[inline]
     fn set_state(&self, state: TaskState) {
         let before = std::mem::replace(&mut *lock(&self.state), state);
         if let TaskState::Scheduled {

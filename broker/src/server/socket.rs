@@ -103,6 +103,7 @@ impl Socket {
 
     /// Writes as much as the stream accepts. Returns `WouldBlock` if it accepts nothing, or has not yet sent
     /// all bytes of the previous call; the next call must then begin with the same bytes.
+    #[inline]
     pub(super) fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Socket::Tcp(stream) => send(stream, parts, false),

@@ -112,6 +112,7 @@ impl WaitForAll {
     }
 
     /// The requests that wait for the high watermark of `key` to reach an offset in `(after, until]`.
+    #[inline]
     pub fn uncommitted(&self, key: LogKey, after: i64, until: i64) -> impl Iterator<Item = RequestId> {
         let first = ((key, WaitTarget::Committed(after.saturating_add(1))), WaitId::MIN);
         let waits = self.by_level.range(first..);

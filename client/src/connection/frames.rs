@@ -25,6 +25,7 @@ impl ResponseReader {
     /// # Errors
     /// [`ConnectionError::Http`] when an HTTP server responds, [`ConnectionError::Length`] when the length is negative
     /// or above [`FRAME_BYTES_MAX`].
+    #[inline]
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, ConnectionError> {
         match self.next_length()? {
             Some(length) if self.received.len() >= 4 + length => {
@@ -51,6 +52,7 @@ impl ResponseReader {
         }
     }
 
+    #[inline]
     fn next_length(&self) -> Result<Option<usize>, ConnectionError> {
         let Some(length) = self.received.first_chunk::<4>() else {
             return Ok(None);

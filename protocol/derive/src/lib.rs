@@ -47,6 +47,7 @@ fn expand(declaration: &Declaration) -> proc_macro2::TokenStream {
     // time of decoding. Most structs are used in one place only, so the code does not grow.
     quote! {
         impl ::core::default::Default for #name {
+            #[inline]
             fn default() -> Self {
                 #default
             }

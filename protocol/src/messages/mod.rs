@@ -120,6 +120,7 @@ pub struct Api {
 }
 
 /// The API with a key, also one that only nodes speak with each other.
+#[inline]
 pub fn api(key: i16) -> Option<&'static Api> {
     // Kafka's first keys have no gaps.
     if let Some(api) = APIS

@@ -81,6 +81,7 @@ impl Batch {
     }
 
     /// The bytes: header and body, in this order.
+    #[inline]
     pub fn parts(&self) -> [Bytes; 2] {
         [self.head.clone(), self.body.clone()]
     }
@@ -197,6 +198,7 @@ impl Batches {
 impl Iterator for Batches {
     type Item = Result<Batch, BatchError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;

@@ -112,6 +112,7 @@ impl BatchValidator {
     ///
     /// # Errors
     /// [`ProducedError::Records`] if the codec cannot be initialised.
+    #[inline]
     pub fn new(batch: Batch) -> Result<BatchValidator, ProducedError> {
         BatchValidator::within(batch, INFLATE_LIMIT_BYTES)
     }
@@ -245,6 +246,7 @@ impl BatchValidator {
     ///
     /// # Errors
     /// As for [`BatchValidator::step`].
+    #[inline]
     pub fn run(mut self) -> Result<ValidatedBatch, ProducedError> {
         while !self.step(usize::MAX)? {}
         Ok(self.finish())

@@ -183,6 +183,7 @@ impl QuotaTable {
     }
 
     /// Whether there is any limit of this kind.
+    #[inline]
     pub fn has(&self, key: QuotaKey) -> bool {
         if self.limits.is_empty() {
             return false;

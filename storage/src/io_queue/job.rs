@@ -96,6 +96,7 @@ impl IoJob {
     }
 
     /// A thread for the job, below [`THREADS`]: the writer (0) or, for a job that may block for long, [`flusher_of`] its log.
+    #[inline]
     pub fn thread(&self) -> usize {
         if matches!(self.work, IoWork::Append(_)) {
             return 0;

@@ -283,6 +283,7 @@ impl IoQueue {
     }
 
     /// Wakes the threads for the jobs of [`IoQueue::enqueue`].
+    #[inline]
     pub fn wake_threads(&self) {
         let queue = &self.shared.appends;
         if queue.is_wakeup_due.swap(false, Ordering::Acquire) {

@@ -145,6 +145,7 @@ impl Log {
     ///
     /// # Errors
     /// As there.
+    #[inline]
     pub fn append_uncached(
         &mut self,
         batches: &[Batch],

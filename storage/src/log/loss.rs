@@ -52,6 +52,7 @@ impl Log {
 
     /// The offset below which the partition has deleted its records. Other replicas may delete theirs up to here, and no
     /// further.
+    #[inline]
     pub fn deleted_end(&self) -> i64 {
         self.missing_start()
             .map_or(self.log_start_offset, |missing| missing.start)

@@ -525,6 +525,7 @@ impl Log {
     }
 
     /// No crash brings back a record below this offset. It reaches [`Log::log_start_offset`] after [`Log::flush_start`].
+    #[inline]
     pub fn durable_start(&self) -> i64 {
         if PlantedBug::UnsyncedStart.is_on() {
             return self.log_start_offset;
@@ -637,6 +638,7 @@ impl Log {
     }
 
     /// Where an epoch ended, as `(epoch, end offset)`: see [`LeaderEpochs::end_offset_for`].
+    #[inline]
     pub fn end_offset_for_epoch(&self, epoch: i32) -> Option<(i32, i64)> {
         self.epochs.end_offset_for(epoch, self.log_end_offset)
     }
@@ -647,6 +649,7 @@ impl Log {
     }
 
     /// The epoch of the last record; `None` for an empty log. A follower asks its leader where that epoch ended.
+    #[inline]
     pub fn last_epoch(&self) -> Option<i32> {
         let last = self.log_end_offset - 1;
         (last >= self.log_start_offset).then(|| self.epochs.epoch_of(last))?
@@ -756,6 +759,7 @@ impl Log {
 
     /// The last stable offset for this high watermark: no transaction is open below it, and `read_committed`
     /// consumers read up to it.
+    #[inline]
     pub fn last_stable_offset(&self, high_watermark: i64) -> i64 {
         self.producers
             .first_unstable_offset()
@@ -763,6 +767,7 @@ impl Log {
     }
 
     /// Call when the high watermark has moved: transactions whose marker is below it become stable.
+    #[inline]
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         self.producers.replicated(high_watermark);
     }

@@ -89,6 +89,7 @@ impl Log {
 
     /// Drops the batches from the tail that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
     #[doc(hidden)]
+    #[inline]
     pub fn release_behind_readers(&self, offset: i64, new_bytes: u64) {
         self.tail.release_behind_readers(offset, new_bytes);
     }

@@ -67,6 +67,7 @@ impl Shard {
     ///
     /// # Panics
     /// While it [is lent](Shard::is_lent).
+    #[inline]
     pub fn handle_all(
         &mut self,
         now: Now,

@@ -131,6 +131,7 @@ impl ReplicaFetcher {
         self.pipeline.is_none() && !self.in_flight.is_empty() && !self.must_interrupt()
     }
 
+    #[inline]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         if self.must_interrupt() {
             return Some(0);
@@ -202,6 +203,7 @@ impl ReplicaFetcher {
     }
 
     /// Waits until the partition's records are written. A pipeline goes on without the partition meanwhile.
+    #[inline]
     pub fn write(&mut self, key: LogKey, now_ms: u64) {
         if self.pipeline.is_some() {
             self.leave_session(key);
