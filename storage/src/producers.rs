@@ -331,7 +331,7 @@ impl ProducerMap {
                 out.put_i64(producer.transaction_start.unwrap_or(-1));
             }
         }
-        let crc = crc32c::crc32c(&out[ENTRIES_AT..]);
+        let crc = crc_fast::crc32_iscsi(&out[ENTRIES_AT..]);
         out[CRC_AT..ENTRIES_AT].copy_from_slice(&crc.to_be_bytes());
         out.freeze()
     }
@@ -769,7 +769,7 @@ impl ProducerStateManager {
         let content = bytes.get(ENTRIES_AT..)?;
         let version = bytes.try_get_i16().ok()?;
         let crc = bytes.try_get_u32().ok()?;
-        if version != SNAPSHOT_VERSION || crc != crc32c::crc32c(content) {
+        if version != SNAPSHOT_VERSION || crc != crc_fast::crc32_iscsi(content) {
             return None;
         }
         let count = usize::try_from(bytes.try_get_i32().ok()?).ok()?;

@@ -4,6 +4,7 @@
 use std::io;
 
 use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
 use klamm_protocol::record::{BatchError, BatchHeader};
 use thiserror::Error;
 
@@ -100,7 +101,7 @@ impl<'a> Scanner<'a> {
     /// Checks the CRC of a batch that was found at `at`.
     pub(crate) fn check(&mut self, at: u64, header: &BatchHeader) -> Result<(), ScanError> {
         let end = at + header.total_size() as u64;
-        let mut computed = 0;
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
         let mut from = at + CRC_COVERS_FROM as u64;
         while from < end {
             let step = match self.buffered_from(from).len() {
@@ -108,10 +109,10 @@ impl<'a> Scanner<'a> {
                 buffered => buffered,
             };
             let wanted = usize::try_from(end - from).map_or(step, |left| left.min(step));
-            let bytes = self.bytes(from, wanted)?;
-            computed = crc32c::crc32c_append(computed, bytes);
+            digest.update(self.bytes(from, wanted)?);
             from += wanted as u64;
         }
+        let computed = digest.finalize() as u32;
         if computed != header.crc && !PlantedBug::TornBatch.is_on() {
             let error = BatchError::Crc {
                 stored: header.crc,
@@ -130,10 +131,10 @@ impl<'a> Scanner<'a> {
         let Ok(header) = BatchHeader::decode(self.bytes(at, BatchHeader::SIZE)?) else {
             return Ok(false);
         };
-        let mut computed = 0;
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
         for position in at + CRC_COVERS_FROM as u64..self.end {
-            computed = crc32c::crc32c_append(computed, self.bytes(position, 1)?);
-            if computed == header.crc {
+            digest.update(self.bytes(position, 1)?);
+            if digest.finalize() == u64::from(header.crc) {
                 return Ok(true);
             }
         }

@@ -33,7 +33,7 @@ fn text(segments: &[(i64, u64)]) -> String {
     for (base_offset, size) in segments {
         let _ = writeln!(text, "{base_offset} {size}");
     }
-    let crc = crc32c::crc32c(text.as_bytes());
+    let crc = crc_fast::crc32_iscsi(text.as_bytes());
     format!("{text}{crc:08x}\n")
 }
 

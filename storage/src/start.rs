@@ -17,7 +17,7 @@ use crate::sys::{self, Fs};
 pub(crate) const START_FILE: &str = "log-start";
 
 fn text(offset: i64) -> String {
-    let crc = crc32c::crc32c(offset.to_string().as_bytes());
+    let crc = crc_fast::crc32_iscsi(offset.to_string().as_bytes());
     format!("0\n{offset} {crc:08x}\n")
 }
 

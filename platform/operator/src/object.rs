@@ -411,7 +411,7 @@ pub(crate) fn to_text(value: &Value) -> String {
 
 /// A short text that changes with a value, for an annotation.
 pub fn checksum(value: &Value) -> String {
-    format!("{:08x}", crc32c::crc32c(value.to_string().as_bytes()))
+    format!("{:08x}", crc_fast::crc32_iscsi(value.to_string().as_bytes()))
 }
 
 /// Whether `existing` contains everything in `desired`. Ignores fields that the API server or other controllers have

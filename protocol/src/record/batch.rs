@@ -35,7 +35,7 @@ impl Batch {
                 got_bytes: bytes.len(),
             });
         }
-        let computed = crc32c::crc32c(&bytes[ATTRIBUTES_AT..size]);
+        let computed = crc_fast::crc32_iscsi(&bytes[ATTRIBUTES_AT..size]);
         if computed != header.crc {
             return Err(BatchError::Crc {
                 stored: header.crc,
@@ -168,7 +168,7 @@ impl Batch {
 
     fn rewrite_head_and_crc(&mut self) {
         let head = self.header.encode();
-        self.header.crc = crc32c::crc32c_append(crc32c::crc32c(&head[ATTRIBUTES_AT..]), &self.body);
+        self.header.crc = crc::of_parts(&head[ATTRIBUTES_AT..], &self.body);
         self.rewrite_head();
     }
 }

@@ -4,6 +4,8 @@
 //! A CRC is linear: for two messages of one length, the difference of their CRCs depends only on where they differ.
 //! Each equal byte after that place multiplies the difference by x⁸, modulo the CRC's polynomial.
 
+use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
+
 /// Castagnoli's polynomial. As in the CRC itself, the highest bit is the coefficient of x⁰.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const X_TO_THE_8: u32 = 1 << (31 - 8);
@@ -11,12 +13,20 @@ const X_TO_THE_8: u32 = 1 << (31 - 8);
 /// Up to this size, reading the body is as quick as the multiplications.
 const READ_BYTES_MAX: usize = 16 << 10;
 
+/// The CRC of `head` and `body` together.
+pub(super) fn of_parts(head: &[u8], body: &[u8]) -> u32 {
+    let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+    digest.update(head);
+    digest.update(body);
+    digest.finalize() as u32
+}
+
 /// The CRC of `after` and `body`, given that of `before` and `body`. Both heads have the same length.
 pub(super) fn with_other_head(crc: u32, before: &[u8], after: &[u8], body: &[u8]) -> u32 {
     if body.len() <= READ_BYTES_MAX {
-        return crc32c::crc32c_append(crc32c::crc32c(after), body);
+        return of_parts(after, body);
     }
-    let mut difference = crc32c::crc32c(before) ^ crc32c::crc32c(after);
+    let mut difference = crc32_iscsi(before) ^ crc32_iscsi(after);
     let (mut bytes, mut factor) = (body.len(), X_TO_THE_8);
     while bytes > 0 {
         if bytes & 1 == 1 {

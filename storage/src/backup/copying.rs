@@ -109,7 +109,7 @@ impl LogBackup {
             && log.compacted_to() > first.start
             && self.chunk_bytes() > bytes_between(log, 0, self.end);
         // Each log has periods of its own, so that the uploads are spread out.
-        let shift = i64::from(crc32c::crc32c(&self.topic_id.0)) + i64::from(self.partition);
+        let shift = i64::from(crc_fast::crc32_iscsi(&self.topic_id.0)) + i64::from(self.partition);
         let period_of = |number: i64| number.saturating_add(shift) / period.max(1);
         let is_old = |chunk: &BackupChunk| period_of(chunk.number) < period_of(number);
         (is_trimmed || is_compacted) && self.pieces.iter().any(is_old)

@@ -313,7 +313,7 @@ impl Manifest {
         let mut content = MAGIC.to_vec();
         content.put_i16(VERSION);
         content.put_u32(len.ok_or_else(|| TierError("the manifest has over 1 GiB".to_owned()))?);
-        content.put_u32(crc32c::crc32c(&body));
+        content.put_u32(crc_fast::crc32_iscsi(&body));
         content.put_slice(&body);
         bucket.put(&name.object(), content.into())
     }
@@ -343,7 +343,7 @@ impl Manifest {
             return Ok(None);
         };
         let body = bucket.get(&object, HEAD_BYTES..HEAD_BYTES + u64::from(len))?;
-        if crc32c::crc32c(&body) != crc {
+        if crc_fast::crc32_iscsi(&body) != crc {
             return Ok(None);
         }
         let manifest = Manifest::decode(&mut Decoder::new(body), VERSION).ok();

@@ -77,7 +77,7 @@ pub fn write_pack(
                 nonce,
                 position: (content.len() as u64).cast_signed(),
                 bytes: (bytes.len() as u64).cast_signed(),
-                crc: crc32c::crc32c(&bytes).cast_signed(),
+                crc: crc_fast::crc32_iscsi(&bytes).cast_signed(),
             });
             content.extend_from_slice(&bytes);
             PackedChunk {

@@ -85,7 +85,7 @@ pub(super) fn read_chunk(
     let name = format!("{folder}/{}", pack_name(chunk.number, chunk.nonce));
     let position = chunk.position.unsigned_abs();
     let bytes = bucket.get(&name, position..position + chunk.bytes.unsigned_abs())?;
-    if crc32c::crc32c(&bytes).cast_signed() != chunk.crc {
+    if crc_fast::crc32_iscsi(&bytes).cast_signed() != chunk.crc {
         return Err(TierError(format!("{name} is damaged at position {position}")));
     }
     Ok((name, bytes))

@@ -92,7 +92,7 @@ fn download(bucket: &dyn Bucket, object: &str, chunks: &[&BackupChunk]) -> Optio
     let copies = chunks.iter().map(|chunk| {
         let from = usize::try_from(chunk.position.unsigned_abs() - start).ok()?;
         let to = usize::try_from(end_of(chunk) - start).ok()?;
-        let is_sound = crc32c::crc32c(all.get(from..to)?).cast_signed() == chunk.crc;
+        let is_sound = crc_fast::crc32_iscsi(all.get(from..to)?).cast_signed() == chunk.crc;
         is_sound.then(|| all.slice(from..to))
     });
     copies.collect()

@@ -159,7 +159,7 @@ impl ObjectBuilder {
             object: self.name,
             position: short(start),
             len: short(end - start),
-            crc: crc32c::crc32c(&self.content[start..end]),
+            crc: crc_fast::crc32_iscsi(&self.content[start..end]),
         }
     }
 

@@ -86,7 +86,7 @@ impl OwnerMarker {
 
     fn decode(bytes: &[u8]) -> Option<OwnerMarker> {
         let (content, crc) = bytes.split_last_chunk::<4>()?;
-        let is_sound = crc32c::crc32c(content) == u32::from_be_bytes(*crc);
+        let is_sound = crc_fast::crc32_iscsi(content) == u32::from_be_bytes(*crc);
         let mut fields = content.strip_prefix(MAGIC).filter(|_| is_sound)?;
         Some(OwnerMarker {
             token: fields.try_get_i64().ok()?,
@@ -126,7 +126,7 @@ impl OwnerMarker {
         for field in [self.token, self.generation, self.challenger] {
             content.put_i64(field);
         }
-        content.put_u32(crc32c::crc32c(&content));
+        content.put_u32(crc_fast::crc32_iscsi(&content));
         content.into()
     }
 }

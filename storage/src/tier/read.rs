@@ -325,7 +325,7 @@ impl Tier {
     }
 
     fn checked(&self, part: ObjectRange, bytes: Bytes) -> Result<Bytes, TierError> {
-        match crc32c::crc32c(&bytes) == part.crc && u32::try_from(bytes.len()) == Ok(part.len) {
+        match crc_fast::crc32_iscsi(&bytes) == part.crc && u32::try_from(bytes.len()) == Ok(part.len) {
             true => Ok(bytes),
             false => Err(self.damaged(part)),
         }
