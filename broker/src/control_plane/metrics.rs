@@ -77,6 +77,8 @@ pub struct MetricsSnapshot {
     image: Option<Arc<MetadataImage>>,
     /// Leader and ISR changes of partitions that this broker leads.
     pub changes: LeaderAndIsrChanges,
+    /// ISR changes of this broker that the controller has refused.
+    pub failed_isr_updates: u64,
     /// Damaged logs, their repairs, and the scrubber's work.
     pub damage: DamageCounts,
     /// Logs that are being opened.

@@ -38,6 +38,8 @@ pub(super) struct IsrUpdates {
     retry_ms: u64,
     /// The periodic search for lagging followers.
     check: Sweep,
+    /// Changes that the controller has refused since the start. A request that has failed as a whole does not count.
+    failures: u64,
 }
 
 impl IsrUpdates {
@@ -182,7 +184,13 @@ impl Replicas {
     pub fn on_isr(&mut self, cx: &mut Context, response: Result<ControllerResponse, ErrorCode>) {
         let in_flight = std::mem::take(&mut self.isrs.in_flight);
         let results = match response {
-            Ok(ControllerResponse::AlterIsr(results)) => results,
+            Ok(ControllerResponse::AlterIsr(results)) => {
+                let codes = results.iter().filter_map(|(_, _, result)| result.as_ref().err());
+                // This code reports that a resignation has succeeded.
+                let refusals = codes.filter(|code| **code != ErrorCode::NEW_LEADER_ELECTED);
+                self.isrs.failures += refusals.count() as u64;
+                results
+            }
             other => {
                 let code = refusal(other).code;
                 let refuse = |key: LogKey| (key.topic_id, key.partition, Err(code));
@@ -214,6 +222,10 @@ impl Replicas {
             self.isrs.dirty.insert(key);
             self.isrs.retry_ms = cx.now.elapsed_ms + RETRY_MS;
         }
+    }
+
+    pub fn failed_isr_updates(&self) -> u64 {
+        self.isrs.failures
     }
 
     /// Looks for followers that lag for too long, some partitions at a time.

@@ -38,6 +38,7 @@ impl ReplicaShard {
         }
     }
 
+    /// Not inlined, so that the check for an empty queue stays small: every event of a shard makes it.
     #[inline(never)]
     fn write_marker(&mut self, cx: &mut Context, key: LogKey, marker: &Marker, number: u64) {
         let code = match self.append_marker(cx, key, marker) {

@@ -255,6 +255,7 @@ impl ReplicaShard {
         }
     }
 
+    /// Not inlined, so that the check in its caller stays small: every event of a shard makes it.
     #[inline(never)]
     fn wake_changed(&mut self) {
         let mut idle = SmallList::<RequestId>::new();

@@ -22,6 +22,7 @@ use klamm_protocol::messages::fetch::{
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Message, Records, Uuid, frame};
 use klamm_storage::LogKey;
+use klamm_storage::sys::memory::Fault;
 
 use super::log::{append, fetch, fetched};
 use super::settings::alter;
@@ -29,9 +30,9 @@ use super::{CLIENT, Harness, batch, create_topic_request, expect_response};
 use crate::connection::pipeline::is_pipelined;
 use crate::control_plane::metrics::{MetricsSnapshot, RecordTimestamps};
 use crate::peers::{Channel, PeerRequest, PeerResponse};
-use crate::{Event, RequestId, router};
+use crate::{Event, IoQueueId, RequestId, router};
 
-/// Sends a request of broker 2 to the controller.
+/// Sends a request of a broker to the controller.
 pub(super) fn tell<M: Message>(harness: &mut Harness, version: i16, request: &M) {
     let parts = frame::encode_request(M::SCHEMA.key.unwrap(), version, 5, None, request).unwrap();
     let inbound = router::nodes::decode(Bytes::from(parts.concat()).slice(4..)).unwrap();
@@ -91,33 +92,33 @@ fn follower() -> Harness {
 
 fn follower_with(settings: &[(&str, &str)]) -> Harness {
     let mut harness = Harness::new(&[&[("broker.session.timeout.ms", "60000")], settings].concat());
-    let broker_epoch = register(&mut harness);
-    let mut request = create_topic_request("t", -1, &[]);
-    request.topics[0].replication_factor = -1;
-    request.topics[0].assignments = vec![CreatableReplicaAssignment {
-        partition_index: 0,
-        broker_ids: vec![2, 1],
-    }];
-    let created = expect_response!(CreateTopics, harness.ask(7, &request));
-    assert_eq!(created.topics[0].error_code, ErrorCode::NONE);
+    register(&mut harness);
+    idle::create(&mut harness, "t", 1, &[2, 1]);
+    shrink_isr_to(&mut harness, BrokerId(2));
+    harness
+}
+
+/// Shrinks the ISR of `t-0` to its leader. The leader epoch and the partition epoch must be 0.
+fn shrink_isr_to(harness: &mut Harness, leader: BrokerId) {
+    let node = &harness.state_machines.node;
+    let (broker_id, broker_epoch) = (leader.0, node.image().broker(leader).unwrap().epoch);
     let alone = alter_partition::PartitionData {
         new_isr_with_epochs: vec![alter_partition::BrokerState {
-            broker_id: 2,
+            broker_id,
             broker_epoch,
         }],
         ..Default::default()
     };
     let shrink = AlterPartitionRequest {
-        broker_id: 2,
+        broker_id,
         broker_epoch,
         topics: vec![alter_partition::TopicData {
-            topic_id: created.topics[0].topic_id,
+            topic_id: node.topic_id("t").0,
             partitions: vec![alone],
             ..Default::default()
         }],
     };
-    tell(&mut harness, 3, &shrink);
-    harness
+    tell(harness, 3, &shrink);
 }
 
 /// Responds to the probes of the follower without any delay. It then takes its link for a fast one, and sends single Fetches.
@@ -509,4 +510,39 @@ fn a_follower_whose_last_epoch_the_leader_has_forgotten_is_sent_behind_the_start
             if has_agreed { -1 } else { 1 }
         );
     }
+}
+
+#[test]
+fn an_isr_change_counts_as_failed_only_if_the_controller_refuses_it() {
+    for is_overtaken in [false, true] {
+        let mut harness = idle::beside_another(&[("replica.lag.time.max.ms", "1000")]);
+        idle::create(&mut harness, "t", 1, &[1, 2]);
+        // The leader does not learn of a change that the controller cannot commit yet.
+        harness.stalled.insert(IoQueueId::METADATA, Vec::new());
+        if is_overtaken {
+            shrink_isr_to(&mut harness, BrokerId(1));
+        }
+        harness.pass_ms(2_000);
+        harness.resume_io_queues();
+        let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
+        while harness.state_machines.node.survey(&mut snapshot) {}
+        assert_eq!(snapshot.changes.isr_shrinks, 1);
+        assert_eq!(snapshot.failed_isr_updates, u64::from(is_overtaken));
+    }
+}
+
+#[test]
+fn a_resignation_is_no_failed_isr_change() {
+    let mut harness = idle::beside_another(&[("log.dirs", "/a,/b")]);
+    idle::create(&mut harness, "t", 2, &[1, 2]);
+    harness.pass_ms(1_000);
+    // Partition 1 is in the directory without the metadata log.
+    harness.disk.fail_call(harness.disk.calls(), Fault::Io);
+    harness.send(9, &super::log::produce(-1, &[(1, batch(&["x"]))]));
+    harness.pass_ms(1_000);
+    let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
+    while harness.state_machines.node.survey(&mut snapshot) {}
+    let topic = harness.state_machines.node.image().topic_by_name("t").unwrap();
+    assert_eq!(topic.partitions[1].leader, BrokerId(2));
+    assert_eq!(snapshot.failed_isr_updates, 0);
 }

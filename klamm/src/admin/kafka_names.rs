@@ -121,6 +121,7 @@ impl Collector for KafkaNames {
         )?;
         out.counter(&name("isrshrinks"), HELP, figures.survey.changes.isr_shrinks)?;
         out.counter(&name("isrexpands"), HELP, figures.survey.changes.isr_expansions)?;
+        out.counter(&name("failedisrupdates"), HELP, figures.survey.failed_isr_updates)?;
         let active = i64::from(figures.survey.is_controller);
         out.gauge(
             "kafka_controller_kafkacontroller_activecontrollercount",

@@ -3,7 +3,7 @@
 They are not ours to ship. KLAMM_DASHBOARDS names a folder with these files, at any depth:
 
 - strimzi-kafka.json, strimzi-kafka-exporter.json, prometheus-kafka-rules.yaml and prometheus-kafka-exporter-topic-rules-group.yaml,
-  from examples/metrics of Strimzi 1.2 (the alerts may be those of 1.3);
+  from examples/metrics of Strimzi 1.2 or 1.3;
 - kafka_exporter_overview.json, from kafka_exporter.
 """
 

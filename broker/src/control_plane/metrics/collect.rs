@@ -72,6 +72,7 @@ impl ControlPlane {
             .filter(|broker| broker.is_active())
             .count();
         snapshot.changes = self.replicas.changes();
+        snapshot.failed_isr_updates = self.replicas.failed_isr_updates();
         snapshot.damage = self.replicas.damage_counts();
         snapshot.trouble = self.replicas.storage_health(&self.cx);
         snapshot.unsynced_age_ms = self.replicas.unsynced_age_ms(&self.cx);

@@ -126,7 +126,7 @@ impl<D: EventSink> PeerChannel<D> {
         unreached.address == call.to
     }
 
-    /// The future has kilobytes, which neither the task nor the stack frame of each request should have.
+    /// The future is several kilobytes large. This keeps it out of the task, and out of the stack frame of each request.
     #[cold]
     #[inline(never)]
     fn boxed_connect_and_send(&mut self, call: PeerCall, within: Duration) -> impl Future<Output = ()> {
