@@ -336,7 +336,7 @@ impl Decoder {
         Ok((tag, self.at + size))
     }
 
-    /// Skips the content of an unknown tagged field.
+    /// Continues at this position: after an unknown tagged field, or where the caller has begun to look ahead.
     pub fn skip_to(&mut self, end: usize) {
         self.at = end;
     }
