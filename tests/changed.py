@@ -204,10 +204,8 @@ def listed(title: str, names: set[str]) -> str:
 
 
 def write_plan(selection: Selection, folder: Path) -> None:
-    """Leaves arguments for tests/run, one on each line. The rules of the house are built apart, so a file stands for them."""
-    if "klamm-tidy" in selection.crates:
-        (folder / "house").touch()
-    chosen = [crates()[name] for name in sorted(selection.crates - {"klamm-tidy"})]
+    """Leaves arguments for tests/run, one on each line."""
+    chosen = [crates()[name] for name in sorted(selection.crates)]
     libraries = [f"-p{crate.name}" for crate in chosen if crate.has_library]
     targets = [option for crate in chosen for option in crate.test_targets]
     for name, words in (("libraries", libraries), ("targets", targets), ("suites", sorted(selection.suites))):

@@ -25,8 +25,8 @@ SELECTION = re.compile(r"(?<!\S)(?:(?:-p|--exclude) [\w-]+|--features[ =][\w,/-]
 GATE_OPTIONS = re.findall(r'^exec cargo "\$1"( .*) "', (ROOT / "tests/cargo").read_text(), re.MULTILINE)[0]
 # What tests/run selects for the tests of the crates.
 GATE_TESTS = re.findall(r"local crates=\((.*?) --locked", (ROOT / "tests/run").read_text())[0].split()
-# A build of their own is the purpose of these: a binary with other parts or for another machine, and the rules of the house.
-OTHER_BINARY = re.compile(r"--no-default-features|--target\b|--features[ =]portable|^ --profile checked -p klamm-tidy --")
+# A build of their own is the purpose of these: a binary with other parts or for another machine.
+OTHER_BINARY = re.compile(r"--no-default-features|--target\b|--features[ =]portable")
 # Answers Cargo's questions about the compiler, and compiles nothing.
 NO_COMPILER = '#!/bin/sh\ncase " $* " in *" -vV "* | *" ___ "*) exec "$@" ;; esac\nexit 1\n'
 # Each has to be refused, so that a check which sees nothing cannot pass.
@@ -58,9 +58,6 @@ def compiled_again(verb: str, options: str) -> list[str]:
     if verb == "bench" and "klamm-sim" in selection:
         # The simulator's deliberate bugs are in no release build.
         names.discard("klamm-storage")
-    if "klamm-tidy" in selection:
-        # Its tests link the parser of Rust, which the other crates use only in macros. Cargo builds those apart anyway.
-        names -= {"proc-macro2", "quote", "syn"}
     return sorted(names)
 
 
@@ -79,8 +76,8 @@ def gate_problems() -> Iterator[str]:
     """Equal features are not enough: a unit's hash also follows from how other units link it."""
     broker = planned_units("build", *GATE_OPTIONS.split())
     tests = ["test", "--profile=checked", "--no-run"]
-    if broker <= planned_units(*tests, "--workspace"):
-        yield "the bad example `--workspace`, which includes klamm-tidy, is not refused"
+    if broker <= planned_units(*tests, "-p", "klamm"):
+        yield "the bad example `-p klamm`, which lacks the gate's features, is not refused"
     if again := broker - planned_units(*tests, *GATE_TESTS):
         yield f"the gate's tests compile {len(again)} units of the broker's build again, such as {min(again)}"
 

@@ -57,21 +57,5 @@ pub use metadata::departure::cluster_state;
 pub use quorum::Quorum;
 pub use quota::ThrottleStats;
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ControlEvents as Referrals;
-#[doc(hidden)]
-pub use self::ControlPlane as Node;
-#[doc(hidden)]
-pub use self::IoQueueId as LaneId;
-#[doc(hidden)]
-pub use self::ShardGuard as Loan;
-#[doc(hidden)]
-pub use self::StateMachines as Cores;
-#[doc(hidden)]
-pub use self::ThrottleStats as Throttled;
-#[doc(hidden)]
-pub use self::control_plane as node;
-
 #[cfg(test)]
 mod tests;

@@ -472,13 +472,5 @@ impl Renewal {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::LoginContext as Judge;
-#[doc(hidden)]
-pub use self::LoginReply as Reply;
-#[doc(hidden)]
-pub use self::RenewalStep as Renewed;
-
 #[cfg(test)]
 mod tests;

@@ -114,7 +114,6 @@ impl MemoryLimit {
 
 /// The memory that one kind of the broker's state takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StateUsage {
     /// The kind, such as `groups`.
     pub state: &'static str,

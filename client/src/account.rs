@@ -14,7 +14,6 @@ pub const RECENT_MS: i64 = 24 * 3_600_000;
 /// Whether records that were left out are a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum ReasonKind {
     /// The part was told to drop them, as by a filter.
     Meant,
@@ -94,7 +93,6 @@ impl Reason {
 
 /// Where a record is, or was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RecordPosition {
     /// Its topic.
     pub topic: String,
@@ -121,7 +119,6 @@ impl RecordPosition {
 
 /// The records that were left out for one reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LeftOut {
     /// The [name](Reason::name) of the reason.
     pub reason: String,
@@ -158,7 +155,6 @@ impl LeftOut {
 /// The records that a part or one of its tasks has read, written, and left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RecordAccount {
     /// Records from its input.
     pub read: u64,

@@ -9,7 +9,6 @@ use crate::connection::ConnectionError;
 
 /// Advice for an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Advice {
     /// The likely cause or the remedy, in words that fit every tool.
     pub general: Option<&'static str>,

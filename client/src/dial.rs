@@ -43,7 +43,6 @@ pub trait Dial: fmt::Debug + Send + Sync {
 }
 
 /// A stream after its login.
-#[non_exhaustive]
 pub struct LoginStream {
     /// The stream.
     pub stream: Box<dyn Stream>,
@@ -61,7 +60,6 @@ impl LoginStream {
 
 /// An OAuth token for the brokers, which their HTTP ports accept too.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct WebToken {
     /// The token.
     pub token: Secret,

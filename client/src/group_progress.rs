@@ -39,7 +39,6 @@ impl LeaderTimeouts {
 
 /// How far a group is in a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PartitionProgress {
     /// The committed offset; in a share group, the first record that is not processed.
     pub committed: Option<i64>,

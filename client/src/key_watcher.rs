@@ -15,9 +15,6 @@ use crate::clock::unix_ms;
 use crate::reloadable::FileStates;
 use crate::sync::lock;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_client::renewed";
-
 /// How long after a refusal the same files are read again: a certificate may have become valid.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -189,12 +186,12 @@ impl<F: StoreFiles> AnyWatcher for KeyWatcher<F> {
         let after = self.renewed(&before);
         let user = self.listener().unwrap_or("outgoing connections");
         for refusal in after.refusals.iter().filter(|new| !before.refusals.contains(new)) {
-            tracing::error!(target: LOG_TARGET, "{user}: {refusal}; the one before stays in use");
+            tracing::error!("{user}: {refusal}; the one before stays in use");
         }
         if after.stores.chain() != before.stores.chain()
             && let Some(certificate) = after.stores.chain().first().and_then(CertificateInfo::of)
         {
-            tracing::info!(target: LOG_TARGET, "{user}: a new certificate is in use, until {}", certificate.ends);
+            tracing::info!("{user}: a new certificate is in use, until {}", certificate.ends);
         }
         *lock(&self.in_use) = after;
     }

@@ -19,7 +19,6 @@ mod advice;
 mod call;
 pub mod clock;
 mod cluster;
-mod compat;
 pub mod connection;
 pub mod consumer;
 mod dial;
@@ -75,17 +74,3 @@ pub use step::CallFuture;
 pub use topic_ids::TopicIds;
 pub use topic_name::check_topic_name;
 pub use transactions::TransactionalProducer;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CallFuture as Step;
-#[doc(hidden)]
-pub use self::ConnectionPool as Pool;
-#[doc(hidden)]
-pub use self::DialFuture as Dialing;
-#[doc(hidden)]
-pub use self::Reloadable as Renewed;
-#[doc(hidden)]
-pub use self::SecureDialer as Secured;
-#[doc(hidden)]
-pub use self::outbound as outside;

@@ -203,10 +203,6 @@ async fn tunnel(proxy: &str, address: &str) -> io::Result<TcpStream> {
     OutboundDialer::tunnel(proxy, TcpStream::connect(proxy), &login, address).await
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::OutboundDialer as Outside;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -40,7 +40,6 @@ const EARLIEST: i64 = -2;
 
 /// An offset in a partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct LogPosition {
     /// The topic and the partition.
     pub topic_partition: TopicPartition,
@@ -60,7 +59,6 @@ impl LogPosition {
 
 /// When the first record at or after an offset was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RecordTime {
     /// Its timestamp, in milliseconds since 1970.
     WrittenAt(i64),

@@ -5,9 +5,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_client::renewed";
-
 /// The attributes that reveal a change of some files. For a symbolic link, those of its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStates(Vec<Option<(u64, u64, i64, i64)>>);
@@ -68,7 +65,7 @@ impl<T: Clone + Send + 'static> Reloadable<T> {
                 }
             }
             Err(problem) => {
-                tracing::error!(target: LOG_TARGET, "{problem}; the keys and certificates before stay in use")
+                tracing::error!("{problem}; the keys and certificates before stay in use")
             }
         }
     }

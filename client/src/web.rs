@@ -183,7 +183,6 @@ pub struct Form {
 
 /// Why a URL has given no content. It has nothing of the response's body, which may be secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum WebError {
     /// The server has responded with a status that is no success.
     #[error("it answers {}", .0.as_u16())]
@@ -365,10 +364,6 @@ async fn exchange(
     Ok(Client::of(&uri, trusted)?.ask(request).await?.map(Vec::from))
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use crate::compat::{fetch, fetch as ask, fetch_as, fetch_as as ask_as};
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -412,7 +407,10 @@ mod tests {
                 lines.get_mut().write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let get = async |client, path| fetch_as(client, &format!("{server}{path}"), None, None).await;
+        let get = async |client, path| {
+            let body = get(client, &format!("{server}{path}"), None).await;
+            body.map_err(|error| error.to_string())
+        };
         let client = ("ann".to_owned(), Secret::new("secret"));
         assert_eq!(get(None, "/old").await.unwrap(), b"keys");
         assert_eq!(get(Some(&client), "/old").await.unwrap_err(), "it answers 302");

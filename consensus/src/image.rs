@@ -510,7 +510,3 @@ pub(crate) fn note<K: Ord, T: PartialEq>(
         changes.insert(key, ImageChange { before: first, after });
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ImageChange as Change;

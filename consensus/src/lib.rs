@@ -86,35 +86,3 @@ mod response_tests;
 mod simulation;
 #[cfg(test)]
 mod tests;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ApiError as Refusal;
-#[doc(hidden)]
-pub use self::BackupsImage as Backups;
-#[doc(hidden)]
-pub use self::BootstrapError as BeginningError;
-#[doc(hidden)]
-pub use self::BootstrapMetadata as Beginning;
-#[doc(hidden)]
-pub use self::BrokerHeartbeatReply as HeartbeatAnswer;
-#[doc(hidden)]
-pub use self::ElectionType as Election;
-#[doc(hidden)]
-pub use self::ImageChange as Change;
-#[doc(hidden)]
-pub use self::LogFetchResponse as LogAnswer;
-#[doc(hidden)]
-pub use self::PeerRejection as Rejection;
-#[doc(hidden)]
-pub use self::PeerRequest as Question;
-#[doc(hidden)]
-pub use self::PublishedImage as Published;
-#[doc(hidden)]
-pub use self::QuorumRecovery as Recovery;
-#[doc(hidden)]
-pub use self::SnapshotChunk as SnapshotPiece;
-#[doc(hidden)]
-pub use self::SnapshotChunkRequest as SnapshotQuestion;
-#[doc(hidden)]
-pub use self::TiersImage as Tiers;

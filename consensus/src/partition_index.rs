@@ -15,7 +15,6 @@ use crate::replica_counts::ReplicaCounts;
 
 /// In how many partitions a broker has each role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BrokerLoad {
     /// It has a replica.
     pub replicas: usize,

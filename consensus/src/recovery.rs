@@ -42,7 +42,6 @@ pub struct RecoveryError(String);
 
 /// A recovery that is planned. Nothing is changed before [`QuorumRecovery::carry_out`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct QuorumRecovery {
     /// The survivor.
     pub node_id: BrokerId,

@@ -407,9 +407,3 @@ pub(crate) fn repeated<K: Ord>(keys: impl Iterator<Item = K>) -> std::collection
         .map(|(key, _)| key)
         .collect()
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BrokerHeartbeatReply as HeartbeatAnswer;
-#[doc(hidden)]
-pub use self::ElectionType as Election;

@@ -122,7 +122,6 @@ pub fn rewind_of(image: &MetadataImage, topic: &Topic, partition: i32) -> Option
 
 /// What the records are that a topic's last rewind has made void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RewoundRecords {
     /// A failover has lost them.
     Lost,

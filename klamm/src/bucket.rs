@@ -79,5 +79,5 @@ pub fn in_directory(path: &Path) -> Arc<dyn Bucket> {
 }
 
 fn timeout_error(limit: Duration) -> TierError {
-    TierError(format!("the store does not answer within {limit:?}"))
+    TierError::Other(format!("the store does not answer within {limit:?}"))
 }

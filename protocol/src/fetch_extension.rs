@@ -5,7 +5,6 @@ use klamm_protocol_derive::Struct;
 /// What a replica tells another one about its log, beyond Kafka's fields. A replica skips the tags that it does not
 /// know.
 #[derive(Clone, Debug, PartialEq, Struct)]
-#[non_exhaustive]
 pub struct PartitionExtension {
     /// In a compacted log, the end of what every replica has; -1 when unknown.
     #[field(tag = 0, tagged = "0+", default = "-1")]

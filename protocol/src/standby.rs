@@ -26,7 +26,6 @@ pub fn is_link_id(client_id: &str) -> bool {
 
 /// What brokers do during a drill. In each mode, retention deletes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DrillMode {
     /// They serve clients as a primary does.
     Open,

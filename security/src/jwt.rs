@@ -65,7 +65,6 @@ impl Default for JwtRules {
 
 /// [`JwtRules`], and the rules that Kafka has no setting for.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TokenRules {
     /// The rules that Kafka has settings for.
     pub jwt: JwtRules,

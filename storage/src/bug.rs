@@ -6,13 +6,8 @@
 #[cfg(feature = "sim")]
 use std::cell::Cell;
 
-#[cfg(feature = "sim")]
-pub use crate::compat::plant;
-pub use crate::compat::{Bug, PipelineBug};
-
 /// One bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PlantedBug {
     /// A Produce is acknowledged as soon as its records have their offsets.
     EarlyAck,

@@ -12,7 +12,6 @@ pub mod bug;
 mod check;
 pub mod checkpoint;
 mod compaction;
-mod compat;
 mod epochs;
 mod files;
 mod index;
@@ -69,39 +68,3 @@ pub use scrub::{ScrubCursor, ScrubJob};
 pub use tail::TailCache;
 pub use transactions::AbortedTransaction;
 pub use write_time::written_at;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AppendedOffsets as Appended;
-#[doc(hidden)]
-pub use self::CompactionResult as Compacted;
-#[doc(hidden)]
-pub use self::ExpectedLog as Expected;
-#[doc(hidden)]
-pub use self::FetchedBatches as Extents;
-#[doc(hidden)]
-pub use self::FoundRecord as Found;
-#[doc(hidden)]
-pub use self::IoCompletion as LaneDone;
-#[doc(hidden)]
-pub use self::IoJob as LaneJob;
-#[doc(hidden)]
-pub use self::IoJobError as LaneError;
-#[doc(hidden)]
-pub use self::LogDamage as Damage;
-#[doc(hidden)]
-pub use self::LogProgress as Progress;
-#[doc(hidden)]
-pub use self::LogRead as Read;
-#[doc(hidden)]
-pub use self::RecordLoss as Loss;
-#[doc(hidden)]
-pub use self::TailCache as Tail;
-#[doc(hidden)]
-pub use self::TimestampLookup as Lookup;
-#[doc(hidden)]
-pub use self::WriteTime as Since;
-#[doc(hidden)]
-pub use self::WriteTimeJob as SinceJob;
-#[doc(hidden)]
-pub use self::io_queue as lane;

@@ -561,10 +561,6 @@ pub fn read_clean_marker(fs: &dyn Fs, path: &Path) -> io::Result<Option<i64>> {
     Ok(epoch)
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::DirIdentity as Identity;
-
 #[cfg(test)]
 mod tests {
     use super::*;

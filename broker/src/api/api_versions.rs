@@ -125,12 +125,6 @@ pub(crate) fn is_software_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::handle as answer;
-#[doc(hidden)]
-pub use self::respond as handle;
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

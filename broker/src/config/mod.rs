@@ -59,15 +59,3 @@ pub(crate) use topic_config::{inherited, is_valid_name};
 pub use traces::TraceConfig;
 pub use unknown::is_about_security;
 pub use values::{Assignment, Origin, Source, Values, invalid_settings};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ClientSelector as ClientTrait;
-#[doc(hidden)]
-pub use self::DescribedConfig as Described;
-#[doc(hidden)]
-pub use self::LoadedConfig as Loaded;
-#[doc(hidden)]
-pub use self::QuotaBursts as Bursts;
-#[doc(hidden)]
-pub use self::invalid_settings as misfits;

@@ -435,16 +435,6 @@ pub fn split_list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AllowedValues as Allowed;
-#[doc(hidden)]
-pub use self::InvalidValue as Invalid;
-#[doc(hidden)]
-pub use self::SettingType as Kind;
-#[doc(hidden)]
-pub use self::UpdateMode as Dynamic;
-
 #[cfg(test)]
 mod tests {
     use super::*;

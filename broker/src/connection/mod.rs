@@ -19,11 +19,3 @@ pub use split::{Metadata, PartReply, ShardMessage, Splitter, SplitterStep};
 
 /// Most requests of one connection without a sent response.
 pub const WAITING_MAX: usize = crate::limits::IN_FLIGHT_MAX;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::FlowState as Standing;
-#[doc(hidden)]
-pub use self::ShardMessage as Visit;
-#[doc(hidden)]
-pub use self::SplitterStep as Step;

@@ -317,14 +317,6 @@ fn shortened(name: &Str) -> Str {
     Str::from(name.chars().take(NAME_MAX).collect::<String>())
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ApiUsage as Usage;
-#[doc(hidden)]
-pub use self::ApiUse as Use;
-#[doc(hidden)]
-pub use self::ClientSoftware as Software;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,9 +12,6 @@ use crate::control_plane::requests::PendingState;
 use crate::coordinator::transaction::{EPOCH_BUMP, TxnPartitionsRequest};
 use crate::router::served;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::referrals";
-
 impl ControlPlane {
     pub(super) fn on_control_event(&mut self, control_event: ControlEvent) {
         match control_event {
@@ -62,7 +59,7 @@ impl ControlPlane {
             .get(&sender.connection)
             .filter(|_| noted.should_log)
         {
-            tracing::info!(target: LOG_TARGET,
+            tracing::info!(
                 "client {:?} at {} sends {} version {}, which Kafka 4 would refuse (told once an hour)",
                 noted.used.client,
                 connection.peer,

@@ -23,9 +23,6 @@ use crate::peers::{CallPurpose, Channel, PeerResponse};
 use crate::router::{self, Outbound, Request, Response};
 use crate::{ConnectionInfo, RequestId};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::controller";
-
 impl ControlPlane {
     /// Whether this node is the active controller.
     pub(super) fn is_controller(&self) -> bool {
@@ -268,7 +265,7 @@ impl ControlPlane {
                 response: Bytes::from(parts.concat()).slice(4..),
             },
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %error, "an answer to another broker's client cannot be sent");
+                tracing::error!(%error, "an answer to another broker's client cannot be sent");
                 ForwardResponse {
                     error_code: ErrorCode::UNKNOWN_SERVER_ERROR,
                     ..ForwardResponse::default()

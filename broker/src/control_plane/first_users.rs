@@ -22,9 +22,6 @@ use crate::metadata::cluster::controller_at;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::first_users";
-
 /// How long the users may take to appear in the metadata before the broker asks again.
 const RETRY_MS: u64 = 5_000;
 
@@ -62,7 +59,7 @@ impl FirstUsers {
             return;
         };
         if self.requested_ms.replace(cx.now.elapsed_ms).is_some() {
-            tracing::warn!(target: LOG_TARGET, "the controller has not made the users of klamm.users yet; clients wait for them");
+            tracing::warn!("the controller has not made the users of klamm.users yet; clients wait for them");
         }
         send_request(cx, controller, missing.into_values());
     }
@@ -116,7 +113,7 @@ fn send_request<'a>(cx: &mut Context, controller: BrokerId, users: impl Iterator
 pub(super) fn warn_of_unenforced_acls(cx: &Context) {
     let acls = cx.image.security.acls.len();
     if acls > 0 && cx.config.security.authorizer.is_none() {
-        tracing::warn!(target: LOG_TARGET,
+        tracing::warn!(
             "the cluster has {acls} ACLs, but this broker has no authorizer and lets every client do everything: set \
              authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
         );
@@ -136,7 +133,7 @@ pub(super) fn warn_if_no_users(cx: &Context) {
         };
         let is_scram = |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram(_));
         if sasl.mechanisms.iter().all(is_scram) {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 "no client can log in at {}, as the cluster has no users: start the broker with a first one, such as \
                  klamm.users=SCRAM-SHA-256=[name=admin,password=...], with a name that was never deleted",
                 listener.name

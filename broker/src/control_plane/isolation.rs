@@ -18,9 +18,6 @@ use crate::metadata::cluster::{controller_at, has_session, is_alone};
 use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
 use crate::router::Request;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::isolation";
-
 /// How long a voter's response may take.
 const TIMEOUT_MS: u64 = 500;
 /// The pause between two probes.
@@ -74,7 +71,7 @@ impl ControlPlane {
     /// Asks another voter, if that is due. A new session ends the isolation.
     pub(super) fn check_isolation(&mut self) {
         if has_session(&self.cx) && std::mem::take(&mut self.cx.is_cut_off) {
-            tracing::info!(target: LOG_TARGET, "this broker has a session with the controller again, and serves clients");
+            tracing::info!("this broker has a session with the controller again, and serves clients");
         }
         if !self.may_be_cut_off() {
             self.isolation.since_ms = None;
@@ -117,7 +114,7 @@ impl ControlPlane {
         {
             return;
         }
-        tracing::error!(target: LOG_TARGET,
+        tracing::error!(
             "node {leader} is the active controller, and this node does not hear from it: it sends clients to other brokers \
              until it does. Check the firewall before the controllers' listeners, and controller.quorum.voters"
         );

@@ -162,7 +162,6 @@ pub struct MetricsSnapshot {
 
 /// What the active controller has said about the voters.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub enum VoterKnowledge {
     /// It was not asked.
     #[default]
@@ -175,7 +174,6 @@ pub enum VoterKnowledge {
 
 /// The waits that the control plane's [borrowing](crate::ShardGuard) of one shard has caused.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct ShardWaits {
     /// How long the control plane has waited for the shard to finish an event.
     pub control_plane: Duration,
@@ -329,7 +327,6 @@ pub struct GroupMetrics {
 
 /// A share group's records in a topic, by state.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct QueueMetrics {
     /// The group's id.
     pub group: Str,
@@ -364,7 +361,6 @@ pub struct RemoteOffset {
 
 /// The offsets between a group's commit and the start of the log, which the group can no longer read.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct DeletedOffsets {
     /// The group's commit.
     pub committed: RemoteOffset,
@@ -404,7 +400,6 @@ impl GroupLag {
 
 /// What a [`GroupLag`] consists of, and what it lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LagDetails {
     /// Its records in partitions without a commit, which count from their first record.
     pub records_without_commit: u64,
@@ -704,31 +699,3 @@ impl MetricsSnapshot {
         std::mem::take(&mut self.times)
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BackupMetrics as BackupFigures;
-#[doc(hidden)]
-pub use self::GroupLag as Lag;
-#[doc(hidden)]
-pub use self::GroupMetrics as Group;
-#[doc(hidden)]
-pub use self::HeldBackPartition as HeldBack;
-#[doc(hidden)]
-pub use self::LogDirMetrics as Dir;
-#[doc(hidden)]
-pub use self::MetricsSnapshot as Survey;
-#[doc(hidden)]
-pub use self::PlacementMetrics as Placement;
-#[doc(hidden)]
-pub use self::RecordTimestamps as Times;
-#[doc(hidden)]
-pub use self::RemoteOffset as Elsewhere;
-#[doc(hidden)]
-pub use self::StorageHealth as Trouble;
-#[doc(hidden)]
-pub use self::TierMetrics as TierFigures;
-#[doc(hidden)]
-pub use self::TimestampLookup as Unread;
-#[doc(hidden)]
-pub use self::TopicMetrics as Topic;

@@ -71,9 +71,6 @@ pub use shard::{Shard, ShardGuard};
 pub use state_machines::StateMachines;
 use workarounds::stuck_producers::StuckProducers;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node";
-
 /// How long a broker that stops waits for its followers to fetch the records that it has acknowledged. The second limit
 /// holds without a controller, when a follower that is down never leaves the ISR.
 const DRAIN_MS: u64 = 40_000;
@@ -430,7 +427,7 @@ impl ControlPlane {
         }
         self.coordinators.tick(&mut self.cx, &mut self.replicas);
         for connection in self.stuck_producers.take_due(now_ms) {
-            tracing::info!(target: LOG_TARGET, "closing a connection to wake a transactional producer of librdkafka");
+            tracing::info!("closing a connection to wake a transactional producer of librdkafka");
             self.cx.push(Effect::Close(connection, CloseReason::Shutdown));
         }
         self.shares.tick(&mut self.cx);
@@ -447,7 +444,7 @@ impl ControlPlane {
         self.cx.lease = None;
         self.poll_backups();
         if let Some(summary) = self.old_clients.summary() {
-            tracing::info!(target: LOG_TARGET, "{summary}");
+            tracing::info!("{summary}");
         }
         let config = &self.cx.config.cluster;
         if !config.hands_over || !config.is_broker || cluster::is_alone(&self.cx) || !self.is_registered() {
@@ -474,7 +471,9 @@ impl ControlPlane {
             if self.cx.now.elapsed_ms < since_ms + most_ms {
                 return;
             }
-            tracing::warn!(target: LOG_TARGET, "stopping although in-sync followers lack records that were acknowledged with acks=1");
+            tracing::warn!(
+                "stopping although in-sync followers lack records that were acknowledged with acks=1"
+            );
         }
         self.draining_since_ms = None;
         self.registration.wants_stop = true;
@@ -873,13 +872,3 @@ impl ControlPlane {
         &mut self.replicas
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ControlPlane as Node;
-#[doc(hidden)]
-pub use self::ShardGuard as Loan;
-#[doc(hidden)]
-pub use self::StateMachines as Cores;
-#[doc(hidden)]
-pub use self::metrics as survey;

@@ -26,8 +26,6 @@ use crate::metadata::cluster::{COMMON_FEATURES, is_alone};
 use crate::metadata::refusal;
 use crate::replica::Replicas;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::registration";
 
 /// How long to wait for the controller's response before the registration is repeated.
 const TIMEOUT_MS: u64 = 10_000;
@@ -209,7 +207,7 @@ impl Registration {
                 // Expected while the controllers have not elected a leader yet.
                 if refusal.code != ErrorCode::NOT_CONTROLLER {
                     let reason = refusal.message.as_deref().unwrap_or(refusal.code.meaning());
-                    tracing::warn!(target: LOG_TARGET, "not registered with the controller yet: {reason}");
+                    tracing::warn!("not registered with the controller yet: {reason}");
                 }
                 None
             }

@@ -43,8 +43,6 @@ use crate::state_memory::MemoryLedger;
 use crate::telemetry::Telemetry;
 use crate::{IoQueueId, Now, Sharding};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::node::startup";
 
 /// Why a broker cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -186,7 +184,7 @@ impl ControlPlane {
             return Err(StartError::NoLogDir { path, error });
         }
         for (path, error) in &unusable {
-            tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "going on without this log directory");
+            tracing::error!(path = %path.display(), %error, "going on without this log directory");
         }
         let (metadata_dir, directory_id) =
             match dirs.iter().find(|dir| *dir.path() == *config.metadata_log_dir) {
@@ -389,8 +387,7 @@ fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), Star
         return Ok(());
     }
     if known.len() > 1 && named.len() > 1 {
-        tracing::warn!(target: LOG_TARGET,
-            ?known,
+        tracing::warn!(?known,
             ?named,
             "controller.quorum.voters names others than those that vote"
         );
@@ -468,7 +465,7 @@ fn open_disk(
             disk.space_state = space_state;
             disk.in_transit = in_transit;
             if !space_state.has_space() {
-                tracing::error!(target: LOG_TARGET, dir = %path.display(), "{NO_SPACE}");
+                tracing::error!(dir = %path.display(), "{NO_SPACE}");
             }
             Ok((disk, found))
         }
@@ -494,7 +491,7 @@ fn origin(dirs: &[Arc<LogDir>], found: &DiscoveredLog) -> Option<(Option<TopicId
     let dir = dirs.iter().find(|dir| found.log.path.starts_with(dir.path()))?;
     let read = || io::Result::Ok(Some((dir.topic_id(&found.log)?, dir.replacement(&found.log)?)));
     read().unwrap_or_else(|error| {
-        tracing::warn!(target: LOG_TARGET, path = %found.log.path.display(), %error, "cannot tell to which topic a log belongs");
+        tracing::warn!(path = %found.log.path.display(), %error, "cannot tell to which topic a log belongs");
         None
     })
 }

@@ -104,7 +104,7 @@ impl BackupJob {
             ReadFailure::of(&error, key, &mut faults);
             error.to_string()
         };
-        let describe_error = |error: TierError| error.0;
+        let describe_error = |error: TierError| error.to_string();
         let outcome = match task {
             Task::Load(name) => {
                 let manifest = Manifest::read(&*bucket, &name).map_err(describe_error);
@@ -210,8 +210,9 @@ impl ManifestDraft {
             left_out,
         };
         let repacked = manifest.repack(&**bucket, name, self.repack_below, self.random);
-        repacked.map_err(|error| error.0)?;
-        transactions::name_all(&mut manifest, base, &self.image, bucket).map_err(|error| error.0)?;
+        repacked.map_err(|error| error.to_string())?;
+        transactions::name_all(&mut manifest, base, &self.image, bucket)
+            .map_err(|error| error.to_string())?;
         let is_same = |base: &Manifest| {
             (&base.metadata, &base.logs, &base.left_out)
                 == (&manifest.metadata, &manifest.logs, &manifest.left_out)
@@ -219,11 +220,13 @@ impl ManifestDraft {
         let is_new = !(self.is_after_base && base.is_some_and(is_same));
         if is_new {
             let defects = manifest.lacks(bucket, &name.cluster_id, &samples);
-            let defects = defects.map_err(|error| error.0)?;
+            let defects = defects.map_err(|error| error.to_string())?;
             if !defects.is_empty() {
                 return Ok(ManifestResult::Lacks(defects));
             }
-            manifest.write(&**bucket, name).map_err(|error| error.0)?;
+            manifest
+                .write(&**bucket, name)
+                .map_err(|error| error.to_string())?;
         }
         Ok(ManifestResult::Done(is_new, manifest.left_out))
     }

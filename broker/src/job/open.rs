@@ -10,9 +10,6 @@ use klamm_storage::{ExpectedLog, Log, LogKey, OpenError, OpenOptions, is_linked_
 use super::checkpoints::LogName;
 use crate::IoQueueId;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::job";
-
 /// A job that opens or recovers a log.
 pub struct OpenLog {
     pub(crate) key: LogKey,
@@ -87,7 +84,7 @@ impl OpenLog {
             Err(OpenError::OtherTopic { path, found }) => (path, found),
             result => return result,
         };
-        tracing::warn!(target: LOG_TARGET, path = %path.display(), %owner, "renamed a log of an unknown topic to -stray");
+        tracing::warn!(path = %path.display(), %owner, "renamed a log of an unknown topic to -stray");
         let found = FoundLog {
             path,
             topic: self.name.0.clone(),

@@ -130,7 +130,7 @@ impl TierJob {
                 Err(UploadError::Tier(error)) => Err(error),
                 Err(UploadError::Log(error)) => {
                     ReadFailure::of(&error, key, &mut faults);
-                    Err(TierError(error.to_string()))
+                    Err(TierError::Other(error.to_string()))
                 }
             }),
             Task::Compact(mut running, tier, nonce) => {
@@ -147,7 +147,7 @@ impl TierJob {
             Task::Remove(bucket, folder, id) => Outcome::Removed(id, tier::remove_some(&*bucket, &folder)),
             Task::Check(tier, id) => {
                 let result = tier.producers().map(|_| tier.pointer.end).map_err(|error| {
-                    TierError(format!(
+                    TierError::Other(format!(
                         "segments stay on the disk, as this broker cannot read what was uploaded \
                          (all brokers need the same bucket): {error}"
                     ))

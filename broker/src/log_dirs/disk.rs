@@ -18,7 +18,6 @@ use crate::log_dirs::progress::StallState;
 
 /// The folders of a log directory whose names end in `-stray`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct StrayMetrics {
     /// The directory's path.
     pub path: PathBuf,

@@ -17,9 +17,6 @@ use crate::replica::offset_reuse::OffsetReuse;
 use crate::replica::partition::{Partition, name};
 use crate::replica::{HostedPartition, Replicas};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::replica::trouble";
-
 /// The most partitions that a [`StorageHealth`] names.
 const NAMED_MAX: usize = 10;
 
@@ -59,7 +56,7 @@ impl HealthCounters {
             .ranges()
             .map(|range| format!("the offsets {} to {}", range.start, range.end - 1));
         let what = ranges.reduce(|all, next| format!("{all} and {next}"));
-        tracing::warn!(target: LOG_TARGET,
+        tracing::warn!(
             "the log of {} lacks {}: this replica leaves the ISR, and copies them from the others",
             name(&partition.topic, key),
             what.as_deref().unwrap_or("all its files")
@@ -83,11 +80,11 @@ impl HealthCounters {
         self.refusals += u64::from(before.is_none());
         let (log, end) = (name(&partition.topic, key), partition.high_watermark());
         match refusal.filter(|_| refusal != before) {
-            Some(TruncationRefusal::LeaderIsBehind) => tracing::error!(target: LOG_TARGET,
+            Some(TruncationRefusal::LeaderIsBehind) => tracing::error!(
                 "the leader of {log} lacks committed records below offset {end}: this replica keeps them, and asks the \
                  controller for another leader"
             ),
-            Some(TruncationRefusal::Diverged) => tracing::error!(target: LOG_TARGET,
+            Some(TruncationRefusal::Diverged) => tracing::error!(
                 "the leader of {log} has other committed records below offset {end} than this replica, which keeps its own and \
                  stays out of the ISR. To follow the leader, set unclean.leader.election.enable=true on the topic"
             ),
@@ -123,7 +120,7 @@ impl Replicas {
         };
         for offsets in lost {
             let (log, first, last) = (name(&partition.topic, key), offsets.start, offsets.end - 1);
-            tracing::error!(target: LOG_TARGET, "no replica of {log} has the offsets {first} to {last}: it goes on without them");
+            tracing::error!("no replica of {log} has the offsets {first} to {last}: it goes on without them");
             if let Some(dir) = self
                 .dirs
                 .get(partition.io_queue)

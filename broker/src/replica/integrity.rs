@@ -15,9 +15,6 @@ use klamm_storage::{IoJob, RecordLoss};
 use crate::replica::log_state::ReplicaLogState;
 use crate::replica::partition::{Partition, has_source};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::replica::witness";
-
 /// Each batch skips up to two billion offsets.
 const SKIPPING_BATCHES_MAX: usize = 1_000;
 
@@ -215,7 +212,7 @@ impl Partition {
     /// counts as incomplete, and keeps them until the controller has stopped relying on it.
     #[cold]
     pub(super) fn on_wrong_epoch(&mut self, epoch: i32) {
-        tracing::warn!(target: LOG_TARGET,
+        tracing::warn!(
             topic = &*self.topic,
             "a batch has a damaged leader epoch: this replica leaves the ISR, and copies it again"
         );

@@ -577,15 +577,3 @@ pub(crate) fn encoded(outbound: &Outbound) -> Result<Encoded, ResponseError> {
     }
     Ok(parts)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX;
-#[doc(hidden)]
-pub use self::RequestContinuation as Rest;
-#[doc(hidden)]
-pub use self::RequestCost as Cost;
-#[doc(hidden)]
-pub use self::ResponseError as Unsendable;
-#[doc(hidden)]
-pub use self::SupportedApi as Served;

@@ -296,12 +296,6 @@ fn read_batch(
     })
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BatchRejection as Rejected;
-#[doc(hidden)]
-pub use self::ProducedRecords as Produced;
-
 #[cfg(test)]
 mod tests {
     use klamm_protocol::record::BatchBuilder;

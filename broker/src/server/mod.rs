@@ -334,28 +334,6 @@ impl Server {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AccessChecker as Rights;
-#[doc(hidden)]
-pub use self::BoundListeners as Bound;
-#[doc(hidden)]
-pub use self::BrokerMetrics as Figures;
-#[doc(hidden)]
-pub use self::ClientLoad as Client;
-#[doc(hidden)]
-pub use self::DiskMetrics as DiskFigures;
-#[doc(hidden)]
-pub use self::ErrorCount as Errors;
-#[doc(hidden)]
-pub use self::ParentSpan as Parent;
-#[doc(hidden)]
-pub use self::RequestLatencies as Answered;
-#[doc(hidden)]
-pub use self::SchemaCheck as Verdicts;
-#[doc(hidden)]
-pub use self::SpanAttributes as Subject;
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};

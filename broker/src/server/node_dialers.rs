@@ -12,9 +12,6 @@ use super::lock::lock;
 use crate::config::{BrokerConfig, ClientSettings, NodeClientSettings};
 use crate::peers::Channel;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::server::peers";
-
 /// How long after a failure the settings are tried again.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -142,7 +139,7 @@ impl ListenerDialer {
             at: Instant::now(),
         });
         if let (None, Some(DialerRefusal { reason, .. })) = (&before.refusal, &refusal) {
-            tracing::error!(target: LOG_TARGET, "keys for other nodes: {reason}; the ones before stay in use");
+            tracing::error!("keys for other nodes: {reason}; the ones before stay in use");
         }
         let dialer = made.unwrap_or(before.dialer);
         *lock(&self.in_use) = DialerInUse {

@@ -31,9 +31,6 @@ use crate::replica::{ReadPurpose, Replicas};
 use crate::router::produced::ProducedRecords;
 use crate::waiting::WaitLimit;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::share::letters";
-
 /// The pause after a first failure, and the longest one.
 const RETRY_MS: u64 = 100;
 const RETRY_MS_MAX: u64 = 30_000;
@@ -164,7 +161,7 @@ impl SharePartitionManager {
                 Err(DeadLetterError::Disabled) => self.finish_dead_letters(cx, key, &dead_letters),
                 Err(DeadLetterError::Permanent(why)) => {
                     let (group, partition) = (&*key.1, key.0.partition);
-                    tracing::warn!(target: LOG_TARGET,
+                    tracing::warn!(
                         group,
                         partition,
                         why,
@@ -330,7 +327,7 @@ impl SharePartitionManager {
         }
         if !code.is_none() {
             let (group, partition) = (&*key.1, key.0.partition);
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 group,
                 partition,
                 ?code,

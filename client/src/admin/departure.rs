@@ -19,7 +19,6 @@ pub const FORCED_REMOVAL: &str = "klamm.forced";
 
 /// The state of a voter, as the active controller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum VoterState {
     /// It responds, and has the metadata log.
     Up,
@@ -68,7 +67,6 @@ impl VoterState {
 
 /// What is about to happen to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Departure {
     /// Any one node stops. With three or more voters, it may come back with empty disks.
     Stop,
@@ -80,7 +78,6 @@ pub enum Departure {
 
 /// Why a departure has to wait.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DepartureRefused {
     /// Nothing recent is known.
     #[error("the active controller has not responded in time, so the state of the cluster is unknown")]
@@ -133,7 +130,6 @@ impl fmt::Display for QuorumShortage {
 
 /// What is known of a cluster's copies, and how recently.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ClusterState {
     /// `None` if the active controller has not told them.
     pub voters: Option<VoterStates>,

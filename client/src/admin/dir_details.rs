@@ -21,7 +21,6 @@ pub const DIR_DETAILS: Str = Str::from_static("klamm/details");
 
 /// The details of one log directory.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct DirDetails {
     /// A broker's directories on one file system have the same number.
     pub file_system: i32,

@@ -270,15 +270,3 @@ fn by_topic<P>(
     }
     topics
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CleanupPolicy as Cleanup;
-#[doc(hidden)]
-pub use self::CommittedOffset as Committed;
-#[doc(hidden)]
-pub use self::ConfigResource as Resource;
-#[doc(hidden)]
-pub use self::ListedOffset as Found;
-#[doc(hidden)]
-pub use self::OffsetTarget as Target;

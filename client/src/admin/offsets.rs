@@ -194,7 +194,6 @@ impl Admin {
     }
 
     /// Like [`Admin::offsets`]. With `read_committed`, a partition ends where its oldest open transaction begins.
-    #[doc(hidden)]
     pub fn list_offsets<'a>(
         &'a self,
         requested: &'a BTreeMap<TopicPartition, TimeSpec>,

@@ -23,7 +23,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A share group's queue in one partition, as a resource of DescribeConfigs. Its name is
 /// `TOPIC:PARTITION:START_OFFSET:GROUP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueueResource<'a> {
     /// The topic's name.
     pub topic: &'a str,
@@ -63,7 +62,6 @@ impl fmt::Display for QueueResource<'_> {
 
 /// A limit that keeps a share group from the later records of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum QueueLimit {
     /// `share.partition.max.record.locks`.
     Locks,
@@ -91,7 +89,6 @@ impl QueueLimit {
 
 /// The numbers of a share group's records by state, in one partition or in several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueueStatus {
     /// Records that wait only for a member.
     pub due: i64,

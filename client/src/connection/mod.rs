@@ -439,11 +439,3 @@ fn dispatch_responses(
     }
     Ok(())
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ConnectionStateMachine as Core;
-#[doc(hidden)]
-pub use self::HandshakeStep as Greeting;
-#[doc(hidden)]
-pub use self::SupportedVersions as Served;

@@ -852,7 +852,3 @@ impl Consumer {
         }
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::StartPosition as Start;

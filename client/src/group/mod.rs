@@ -555,9 +555,3 @@ async fn heartbeat(
 fn millis(duration: Duration) -> i32 {
     i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::GroupProtocol as Role;
-#[doc(hidden)]
-pub use self::JoinedMember as Introduced;

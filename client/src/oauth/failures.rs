@@ -15,7 +15,6 @@ static LISTS: Mutex<Vec<Weak<FailureList>>> = Mutex::new(Vec::new());
 
 /// A URL of an identity provider whose latest request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProviderFailure {
     /// The URL, without secrets.
     pub url: String,

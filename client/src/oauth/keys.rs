@@ -23,7 +23,6 @@ const WAITING_PAUSE_MS: u64 = 1000;
 
 /// When keys are fetched. The defaults are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyRefresh {
     /// The pause after a successful request.
     pub interval_ms: u64,

@@ -29,7 +29,6 @@ const CODE_BYTES_MAX: usize = 64;
 
 /// Why a request to an identity provider has failed. It has no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProviderError {
     /// There is no usable response. A later request may get one.
     #[error("{0}")]

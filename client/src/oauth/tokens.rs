@@ -34,7 +34,6 @@ static CACHES: Mutex<Vec<Weak<ProviderCache<TokenRequest>>>> = Mutex::new(Vec::n
 /// Why a client has no token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no token from {origin}: {error}")]
-#[non_exhaustive]
 pub struct TokenError {
     /// The provider's URL without secrets, or a word for a file.
     pub origin: String,

@@ -388,9 +388,3 @@ impl Drop for Producer {
         self.task.abort();
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::RecordMetadata as Written;
-#[doc(hidden)]
-pub use self::WriterClaim as Claim;

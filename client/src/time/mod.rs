@@ -26,7 +26,6 @@ const LAST_SECOND: f64 = 253_402_300_799.0;
 
 /// Why a text is not one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum TimeError {
     /// It has none of the known forms.
     #[error(

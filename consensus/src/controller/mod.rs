@@ -543,9 +543,3 @@ fn is_alive(image: &MetadataImage, partition: &PartitionState, id: BrokerId) -> 
 fn invalid_request(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::INVALID_REQUEST, message)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BrokerSessions as Sessions;
-#[doc(hidden)]
-pub use self::ControllerDecision as Decision;

@@ -19,9 +19,6 @@ use crate::image::{MetadataImage, PartitionState};
 use crate::quorum::{LogConflict, MessagePurpose, node_of};
 use crate::snapshot::SnapshotChunk;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_consensus::core::dispute";
-
 /// A leader has a majority if its heartbeats arrive in this many ticks. One without steps down within ten heartbeats.
 const HEARTBEATS: u64 = 30;
 /// A node exits with advice for the operator if its dispute is not decided within this many ticks.
@@ -138,8 +135,7 @@ impl MetadataStateMachine {
         if self.dispute_outcome.is_some() || self.dispute.as_ref().is_some_and(is_known) {
             return;
         }
-        tracing::warn!(target: LOG_TARGET,
-            leader = %node_of(leader),
+        tracing::warn!(leader = %node_of(leader),
             "this node's metadata log does not fit the leader's: one of them is from a backup"
         );
         self.dispute = Some(LogDispute {

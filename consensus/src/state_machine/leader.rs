@@ -18,9 +18,6 @@ use crate::record::{MAX_RECORD_BYTES, MetadataRecord};
 use crate::request::{ControllerRequest, ControllerResponse};
 use crate::tick::TICK_MS;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_consensus::core::leader";
-
 /// The maximum number of requests that may wait for their records to be committed. The next constant limits
 /// their bytes.
 const MAX_WAITING: usize = 10_000;
@@ -324,7 +321,7 @@ impl MetadataStateMachine {
             && let Some(broker) = leading.sessions.overdue(&leading.decided)
         {
             let cause = leading.sessions.fence_cause(broker).description();
-            tracing::warn!(target: LOG_TARGET, %broker, "broker is fenced: {cause}");
+            tracing::warn!(%broker, "broker is fenced: {cause}");
             leading.sessions.backlog.add_departure(broker, Departure::Overdue);
         }
     }

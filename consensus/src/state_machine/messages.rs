@@ -9,9 +9,6 @@ use crate::peers::{PeerRejection, QuorumMessages};
 use crate::quorum::{node_of, raft_id};
 use crate::recovery::is_retired;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_consensus::core::messages";
-
 /// Ticks between two log lines of a node that is waiting to join the quorum.
 const WARNING_TICKS: u64 = 600;
 
@@ -121,7 +118,7 @@ impl MetadataStateMachine {
             }
             _ if self.ticks >= self.next_warning => {
                 self.next_warning = self.ticks + WARNING_TICKS;
-                tracing::warn!(target: LOG_TARGET, node = %by, reason = %rejection, "messages to a voter of the quorum are refused")
+                tracing::warn!(node = %by, reason = %rejection, "messages to a voter of the quorum are refused")
             }
             _ => {}
         }
@@ -137,7 +134,7 @@ impl MetadataStateMachine {
         if self.ticks >= self.next_warning {
             self.next_warning = self.ticks + WARNING_TICKS;
             let own = self.formation.node_id;
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 "this node's disk is empty, but node {by} knows it with another log directory. After a replaced disk, just wait: \
                  this node joins again within seconds if a majority of the voters runs without it, and no other process is node \
                  {own}. If this warning goes on although both hold, run `klamm cluster remove-voter {own}`. If the majority is \

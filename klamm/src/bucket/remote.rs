@@ -8,7 +8,7 @@ use bytes::Bytes;
 use klamm_broker::config::{BrokerConfig, Source};
 use klamm_object_store::StoreError;
 use klamm_object_store::objects::{AmazonOptions, BucketAccess, Cloud, ObjectBucket};
-use klamm_storage::tier::{Bucket, BucketReadError, LISTED_MAX, TierError};
+use klamm_storage::tier::{Bucket, LISTED_MAX, TierError};
 use tokio::runtime::Runtime;
 
 use super::{CALL_TIME, WRITE_TIME, setting, timeout_error};
@@ -107,29 +107,25 @@ impl RemoteBucket {
     ) -> Result<T, TierError> {
         let runtime = self.runtime.as_ref().expect("it is not dropped yet");
         match runtime.block_on(async { tokio::time::timeout(limit, call).await }) {
-            Ok(result) => result.map_err(|failure| TierError(failure.to_string())),
+            Ok(result) => result.map_err(tier_error),
             Err(_) => Err(timeout_error(limit)),
         }
     }
 
-    /// Waits for a read of the store, and classifies its failure by the HTTP status, for callers that retry.
-    fn read<T>(&self, call: impl Future<Output = Result<T, StoreError>>) -> Result<T, BucketReadError> {
-        // The `Ok` keeps `wait` from turning the store's error into a text.
-        let result = self.wait(CALL_TIME, async { Ok(call.await) })?;
-        result.map_err(|failure| {
-            let error = TierError(failure.to_string());
-            match failure {
-                StoreError::Answered {
-                    status: 429 | 503, ..
-                } => BucketReadError::Throttled(error),
-                StoreError::Answered { status: 416, .. } => BucketReadError::BeyondEnd(error),
-                _ => BucketReadError::Other(error),
-            }
-        })
-    }
-
     fn name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
+    }
+}
+
+/// Classifies a failure by its HTTP status, for callers that retry.
+fn tier_error(failure: StoreError) -> TierError {
+    let message = failure.to_string();
+    match failure {
+        StoreError::Answered {
+            status: 429 | 503, ..
+        } => TierError::Throttled(message),
+        StoreError::Answered { status: 416, .. } => TierError::BeyondEnd(message),
+        _ => TierError::Other(message),
     }
 }
 
@@ -146,19 +142,14 @@ impl Bucket for RemoteBucket {
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
-        self.try_get(name, range).map_err(BucketReadError::into_inner)
+        self.wait(CALL_TIME, self.objects.get(&self.name(name), range))
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError> {
-        self.try_list(folder, after).map_err(BucketReadError::into_inner)
-    }
-
-    fn try_get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketReadError> {
-        self.read(self.objects.get(&self.name(name), range))
-    }
-
-    fn try_list(&self, folder: &str, after: &str) -> Result<Vec<String>, BucketReadError> {
-        self.read(self.objects.list(&self.name(folder), after, LISTED_MAX))
+        self.wait(
+            CALL_TIME,
+            self.objects.list(&self.name(folder), after, LISTED_MAX),
+        )
     }
 
     fn delete(&self, name: &str) -> Result<(), TierError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::sync::lock;
-use klamm_storage::tier::{Bucket, BucketReadError, TierError};
+use klamm_storage::tier::{Bucket, TierError};
 
 /// No call begins while so many are overdue. Each keeps its thread, and a write its object, until it returns.
 const OVERDUE_MAX: usize = 8;
@@ -40,17 +40,19 @@ impl TimeoutBucket {
         let overdue = || lock(&self.overdue);
         overdue().retain(|thread| !thread.is_finished());
         if overdue().len() >= OVERDUE_MAX {
-            return Err(TierError("the store has not answered earlier calls".to_owned()));
+            return Err(TierError::Other(
+                "the store has not answered earlier calls".to_owned(),
+            ));
         }
         let (bucket, name) = (Arc::clone(&self.bucket), name.to_owned());
         let (response, receiver) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("klamm-tier".to_owned())
             .spawn(move || _ = response.send(call(&*bucket, &name)))
-            .map_err(|error| TierError(format!("cannot start a thread: {error}")))?;
+            .map_err(|error| TierError::Other(format!("cannot start a thread: {error}")))?;
         match receiver.recv_timeout(limit) {
             Ok(result) => result,
-            Err(RecvTimeoutError::Disconnected) => Err(TierError("the call has panicked".to_owned())),
+            Err(RecvTimeoutError::Disconnected) => Err(TierError::Other("the call has panicked".to_owned())),
             Err(RecvTimeoutError::Timeout) => {
                 overdue().push(thread);
                 Err(super::timeout_error(limit))
@@ -80,19 +82,6 @@ impl Bucket for TimeoutBucket {
         self.wait(self.call_time, folder, move |bucket, folder| {
             bucket.list(folder, &after)
         })
-    }
-
-    fn try_get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketReadError> {
-        self.wait(self.call_time, name, |bucket, name| {
-            Ok(bucket.try_get(name, range))
-        })?
-    }
-
-    fn try_list(&self, folder: &str, after: &str) -> Result<Vec<String>, BucketReadError> {
-        let after = after.to_owned();
-        self.wait(self.call_time, folder, move |bucket, folder| {
-            Ok(bucket.try_list(folder, &after))
-        })?
     }
 
     fn delete(&self, name: &str) -> Result<(), TierError> {
@@ -131,7 +120,7 @@ mod tests {
             } else {
                 "earlier calls"
             };
-            assert!(result.unwrap_err().0.contains(expected), "{call}");
+            assert!(result.unwrap_err().to_string().contains(expected), "{call}");
         }
         drop(stalled);
         while !timed.overdue.lock().unwrap().iter().all(JoinHandle::is_finished) {

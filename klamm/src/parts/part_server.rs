@@ -18,9 +18,6 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm::parts::door";
-
 /// The pause before a claim or a port is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -108,7 +105,7 @@ impl PartServer {
         let first_status;
         let served = match name.map(|name| (UnixListener::bind(&name), name)) {
             Some((Err(error), name)) if error.kind() == io::ErrorKind::AddrInUse => {
-                tracing::info!(target: LOG_TARGET,
+                tracing::info!(
                     "{}: another node of this cluster serves {output}; this one takes over when that ends",
                     requested.part.name
                 );
@@ -187,7 +184,7 @@ impl PartConfig {
                 Err(OpenError::InUse { .. }) if tries > 0 => sleep(PAUSE).await,
                 Err(error) => {
                     let (name, setting) = (self.part.name, self.setting);
-                    tracing::warn!(target: LOG_TARGET, "{name}: not started, as {error}; {setting} chooses where it listens");
+                    tracing::warn!("{name}: not started, as {error}; {setting} chooses where it listens");
                     return None;
                 }
             }

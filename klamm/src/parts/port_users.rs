@@ -7,9 +7,6 @@ use klamm_security::Identity;
 use crate::admin;
 use crate::admin::acl_bypass::AclBypass;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm::parts::operator_login";
-
 const HTTP_USERS: &str = "klamm.http.users";
 const ADMIN_USERS: &str = "klamm.admin.users";
 const METRICS_USERS: &str = "klamm.metrics.users";
@@ -101,10 +98,10 @@ impl ProgramLogin {
                 settings.users = Some(add(settings.users, user, &password));
             }
             Some(Ok(_)) => {
-                tracing::warn!(target: LOG_TARGET, "{variable}: the file is empty, so {user} cannot log in")
+                tracing::warn!("{variable}: the file is empty, so {user} cannot log in")
             }
             Some(Err(error)) => {
-                tracing::warn!(target: LOG_TARGET, "{variable}: {error}, so {user} cannot log in")
+                tracing::warn!("{variable}: {error}, so {user} cannot log in")
             }
         }
         settings

@@ -15,9 +15,6 @@ use crate::logging::{LogFormat, start_logging};
 use klamm_cli::StopSignals;
 use klamm_cli::{ClusterArgs, Failure};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm::parts::alone";
-
 /// Arguments of a part that runs alone.
 #[derive(Debug, clap::Args)]
 pub struct StandaloneArgs {
@@ -222,7 +219,7 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         HttpServer::open_to(standalone.origins, None, settings, admin::with_metrics(part)).await;
     let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;
     signals.next().await;
-    tracing::info!(target: LOG_TARGET, "stopping");
+    tracing::info!("stopping");
     http_server.stop().await;
     Ok(())
 }

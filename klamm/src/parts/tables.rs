@@ -221,25 +221,31 @@ impl BucketStore {
 
 impl Store for BucketStore {
     fn put(&self, name: &str, content: Bytes) -> Result<(), String> {
-        self.0.put(&self.name(name), content).map_err(|error| error.0)
+        self.0
+            .put(&self.name(name), content)
+            .map_err(|error| error.to_string())
     }
 
     fn put_if(&self, name: &str, expected: Option<&[u8]>, content: Bytes) -> Result<bool, String> {
         self.0
             .put_if(&self.name(name), expected, content)
-            .map_err(|error| error.0)
+            .map_err(|error| error.to_string())
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, String> {
-        self.0.get(&self.name(name), range).map_err(|error| error.0)
+        self.0
+            .get(&self.name(name), range)
+            .map_err(|error| error.to_string())
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, String> {
-        self.0.list(&self.name(folder), after).map_err(|error| error.0)
+        self.0
+            .list(&self.name(folder), after)
+            .map_err(|error| error.to_string())
     }
 
     fn delete(&self, name: &str) -> Result<(), String> {
-        self.0.delete(&self.name(name)).map_err(|error| error.0)
+        self.0.delete(&self.name(name)).map_err(|error| error.to_string())
     }
 }
 

@@ -4,9 +4,6 @@ use klamm_broker::config::{BrokerConfig, SecurityProtocol};
 use klamm_consensus::MetadataImage;
 use klamm_consensus::record::TopicCreated;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm::restore::needs";
-
 pub(super) const URL: &str = "klamm.storage.url";
 
 /// The bucket in a node's own settings.
@@ -58,7 +55,7 @@ pub fn warn_of_missing_settings(config: &BrokerConfig, image: &MetadataImage) {
         has_tiers: image.tiers.iter().any(|(_, tier)| !tier.pointer.is_empty()),
     };
     for sentence in required.unmet(config) {
-        tracing::warn!(target: LOG_TARGET, "{sentence}");
+        tracing::warn!("{sentence}");
     }
 }
 

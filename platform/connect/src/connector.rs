@@ -191,7 +191,6 @@ pub struct PollResult {
 }
 
 /// The worker's write of the previous poll. The records of the present poll have to wait for its end anyway.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PendingWrite(watch::Receiver<()>);
 
@@ -226,7 +225,6 @@ pub trait Source: Sized + Send + 'static {
     /// accepted.
     const NAMES: &'static [NameRule] = ANY;
     /// For the built-in sources: the setting that limits a poll. If the user sets it, it limits transactions too.
-    #[doc(hidden)]
     const POLL_SIZE_SETTING: Option<&'static str> = None;
 
     /// Finds problems that the tables of settings cannot express, such as an unsupported database, without contacting
@@ -285,7 +283,6 @@ pub trait Source: Sized + Send + 'static {
 
     /// For the built-in sources: the worker calls this in place of [`Source::poll`]. A source that reads a stream adds
     /// records to its poll until `write` has ended.
-    #[doc(hidden)]
     fn poll_during(
         &mut self,
         write: PendingWrite,
@@ -383,7 +380,6 @@ impl Batch {
 
 /// How the worker may retry a write that has failed with [`ConnectError::Unavailable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RetryHint {
     /// The other system may have the records, and recognises them only if they are repeated exactly.
     Unchanged,
@@ -413,7 +409,6 @@ pub trait Sink: Sized + Send + 'static {
     const TAKES_BIG_NUMBERS: bool = false;
     /// For the built-in sinks: whether it handles the times that transformations put into a map without a schema.
     /// Otherwise it gets their numbers.
-    #[doc(hidden)]
     const TAKES_BARE_TIMES: bool = false;
 
     /// Finds problems that the tables of settings cannot express, such as an unsupported database, without contacting
@@ -615,15 +610,3 @@ pub type Confirmation<'a> = Pin<Box<dyn Future<Output = Result<(), ConnectError>
 
 /// A boxed future, for code that handles connectors of all types.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BatchPolicy as Batching;
-#[doc(hidden)]
-pub use self::BoxFuture as Boxed;
-#[doc(hidden)]
-pub use self::PollResult as Polled;
-#[doc(hidden)]
-pub use self::SourceOffsets as Positions;
-#[doc(hidden)]
-pub use self::TaskPlan as Plan;

@@ -15,9 +15,6 @@ use url::Url;
 use crate::http::escaped;
 use crate::worker::{Options, RestError};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::neighbour";
-
 /// A query parameter of each request. A worker that receives it does not query its own external worker, so a URL that
 /// leads back causes no loop.
 pub const FROM_WORKER_PARAM: &str = "klamm.neighbour";
@@ -42,7 +39,7 @@ impl ExternalWorker {
         let url = Url::parse(text).ok();
         let Some(mut url) = url.filter(|url| matches!(url.scheme(), "http" | "https")) else {
             if !text.is_empty() {
-                tracing::error!(target: LOG_TARGET,
+                tracing::error!(
                     "CONNECT_JAVA_WORKER_URL is ignored: it is no URL such as http://localhost:8084"
                 );
             }
@@ -74,7 +71,7 @@ impl ExternalWorker {
             Err(problem) => problem,
         };
         if names.is_empty() {
-            tracing::warn!(target: LOG_TARGET, "CONNECT_JAVA_WORKER_URL: {problem}");
+            tracing::warn!("CONNECT_JAVA_WORKER_URL: {problem}");
         }
         let lost = |name: &String| {
             let unit = json!({"state": "UNASSIGNED", "worker_id": self.url, "trace": problem});

@@ -44,7 +44,3 @@ pub use cdc::any_bytes;
 pub use error::ConnectError;
 pub use rest::{part, part_for, serve};
 pub use worker::{Options, Worker};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use klamm_object_store as store;

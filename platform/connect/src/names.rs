@@ -10,7 +10,6 @@ use crate::settings::{RawConfig, SettingTables};
 
 /// How far the worker supports a setting, ordered from harmless to harmful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum SupportLevel {
     /// The setting is supported: it behaves as in the Java connector.
     Served,
@@ -92,7 +91,6 @@ impl NameRule {
 
 /// A setting in a config that is not supported, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConfigFinding {
     /// The setting.
     pub name: String,
@@ -207,14 +205,6 @@ fn unknown(name: &str, known: impl Iterator<Item = &'static str>) -> ConfigFindi
     };
     ConfigFinding::new(name, SupportLevel::Unknown, reason)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ConfigFinding as Finding;
-#[doc(hidden)]
-pub use self::NameRule as Name;
-#[doc(hidden)]
-pub use self::SupportLevel as Verdict;
 
 #[cfg(test)]
 mod tests {

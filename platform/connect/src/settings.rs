@@ -351,12 +351,6 @@ pub fn below(raw_config: &RawConfig, prefix: &str) -> RawConfig {
     below.collect_map()
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::RawConfig as Given;
-#[doc(hidden)]
-pub use self::SettingTables as Tables;
-
 #[cfg(test)]
 mod tests {
     use super::*;

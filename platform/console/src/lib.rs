@@ -82,15 +82,3 @@ fn assemble(
         .layer(map_response(files::guard))
         .merge(beside)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AccessPolicy as Admission;
-#[doc(hidden)]
-pub use self::AnonymousWriters as Writers;
-#[doc(hidden)]
-pub use self::ClusterOptions as Ways;
-#[doc(hidden)]
-pub use self::OptionsFactory as Way;
-#[doc(hidden)]
-pub use self::SessionUser as SignedIn;

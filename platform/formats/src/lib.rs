@@ -24,12 +24,6 @@ pub mod time;
 pub use codec::{Codec, ConverterOptions, References, SchemaType};
 pub use error::ValueError;
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ConverterOptions as Options;
-#[doc(hidden)]
-pub use self::ValueError as Fault;
-
 // The fuzzer includes a test file by path, so that file refers to this crate by its external name.
 #[cfg(test)]
 extern crate self as klamm_formats;

@@ -9,10 +9,6 @@ use std::sync::Arc;
 
 use crate::data::{Kind, Schema, logical};
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::SchemaMapping as Mapping;
-
 /// The maximum number of nodes that [`SchemaMapping::tree`] creates.
 const NODES_MAX: usize = 100_000;
 

@@ -44,7 +44,6 @@ pub type MemoryCheck = fn(usize) -> Result<(), String>;
 /// A meter has refused a charge. [`ValueMeter::measure_call`] returns the reason.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("there is no memory for the value")]
-#[non_exhaustive]
 pub struct ChargeRefused;
 
 impl From<ChargeRefused> for String {

@@ -115,15 +115,3 @@ impl fmt::Debug for PlatformService {
         write!(f, "Part({})", self.name)
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BrokerAuth as Brokers;
-#[doc(hidden)]
-pub use self::CachedValue as Kept;
-#[doc(hidden)]
-pub use self::LoginFuture as LoggingIn;
-#[doc(hidden)]
-pub use self::PlatformService as Part;
-#[doc(hidden)]
-pub use self::WorkStatus as Work;

@@ -16,7 +16,6 @@ pub struct User(pub Arc<str>);
 
 /// A request extension beside [`User`], for a user who may only read metrics and health.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct MonitoringOnly;
 
 /// Names and passwords, and what each user may do.

@@ -148,18 +148,6 @@ impl BucketLocation {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AssumeRoleParams as Role;
-#[doc(hidden)]
-pub use self::BucketLocation as Place;
-#[doc(hidden)]
-pub use self::CredentialSource as Source;
-#[doc(hidden)]
-pub use self::GuardedDialer as Guarded;
-#[doc(hidden)]
-pub use self::StoreError as Failure;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -382,12 +382,6 @@ impl ObjectBucket {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BucketAccess as Access;
-#[doc(hidden)]
-pub use self::ObjectBucket as Objects;
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -458,9 +458,3 @@ pub(crate) fn http_login(kafka: &Object) -> Option<(&str, &str)> {
     let first = users.split(',').next().filter(|first| !first.contains("${"))?;
     first.trim().split_once(':')
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::DesiredState as Declared;
-#[doc(hidden)]
-pub use self::ServiceOverrides as Wishes;

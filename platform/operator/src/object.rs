@@ -457,7 +457,3 @@ pub fn bytes_of(quantity: &str) -> Option<u128> {
     let part: u128 = format!("{part:0<3.3}").parse().ok()?;
     Some(whole.parse::<u128>().ok()? * factor + part * factor / 1000)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ObjectId as Id;

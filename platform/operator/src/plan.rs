@@ -28,7 +28,6 @@ pub struct ObservedState {
 /// What the operator knows in addition to an [`ObservedState`]. The default is an ordinary Kubernetes, and brokers that
 /// are in sync.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Context {
     /// The DNS domain of the Kubernetes cluster.
     pub domain: String,
@@ -54,7 +53,6 @@ pub struct Context {
 
 /// A broker's response to `/health/in-sync`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SyncState {
     /// All of its replicas are in sync.
     InSync,
@@ -385,13 +383,3 @@ impl ObservedState {
         others.for_each(|object| plan.add(&owner_id.id, Step::Delete(object.id.clone())));
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ObservedConnector as SeenConnector;
-#[doc(hidden)]
-pub use self::ObservedState as Sight;
-#[doc(hidden)]
-pub use self::ObservedTopic as SeenTopic;
-#[doc(hidden)]
-pub use self::ReportedState as Inside;

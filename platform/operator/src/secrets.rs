@@ -148,9 +148,3 @@ pub(crate) fn store(
         [(store, bytes), (password, encoded(&word))].into()
     })
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CertificateAndKey as Pair;
-#[doc(hidden)]
-pub use self::SecretGenerator as Mint;

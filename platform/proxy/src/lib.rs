@@ -25,7 +25,3 @@ mod v3;
 pub use config::{Access, Config, Dialect, OptionsFactory, Peers, ProtobufJson};
 pub use metrics::{ProxyMetrics, metrics};
 pub use routes::{part, part_with};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::OptionsFactory as Way;

@@ -26,7 +26,6 @@ impl Counter {
 
 /// What the proxies of this process have done.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ProxyMetrics {
     /// Records that the brokers have acknowledged.
     pub written_records: u64,

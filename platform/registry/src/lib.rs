@@ -46,21 +46,3 @@ pub use validator::SchemaValidator;
 pub fn part(cluster: Options) -> PlatformService {
     Schemas::of(cluster).part(None)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::DecodedValue as Decoded;
-#[doc(hidden)]
-pub use self::MessageCodec as Messages;
-#[doc(hidden)]
-pub use self::RegistryError as Refusal;
-#[doc(hidden)]
-pub use self::SchemaCandidate as Candidate;
-#[doc(hidden)]
-pub use self::SchemaContent as Content;
-#[doc(hidden)]
-pub use self::SchemaEncoder as Writer;
-#[doc(hidden)]
-pub use self::SchemaValidator as NamedSchemas;
-#[doc(hidden)]
-pub use self::SubjectAuthorizer as Rights;

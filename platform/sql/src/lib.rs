@@ -27,13 +27,5 @@ pub use server::{
 };
 pub use settings::check_property;
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ConnectClient as Connect;
-#[doc(hidden)]
-pub use self::ScriptStatement as Piece;
-#[doc(hidden)]
-pub use self::StatementKind as Intent;
-
 #[cfg(test)]
 mod tests;

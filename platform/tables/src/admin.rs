@@ -20,7 +20,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of [`Admin::erase`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ErasureReport {
     /// The table, whose files have no deleted rows any more.
     pub table: TableStatus,

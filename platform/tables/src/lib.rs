@@ -62,17 +62,3 @@ pub use rows::Mode;
 pub use status_log::{INFER_SETTING, SETTING, STATUS_TOPIC, TableSpec, TableStatus, Topics, VERSION_SETTING};
 pub use store::Store;
 pub use tables::Tables;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ExternalCatalogOptions as OutsideOptions;
-#[doc(hidden)]
-pub use self::ReadAuthorizer as MayRead;
-#[doc(hidden)]
-pub use self::STATUS_TOPIC as BOARD;
-#[doc(hidden)]
-pub use self::TableSpec as Wanted;
-#[doc(hidden)]
-pub use self::TableStatus as Status;
-#[doc(hidden)]
-pub use self::TopicIdLookup as IdOf;

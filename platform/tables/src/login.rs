@@ -17,7 +17,6 @@ pub const PATH: &str = "/v1/oauth/tokens";
 
 /// The users of the catalog's port. Without any, the port is open, and every client gets a token.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct CatalogLogins {
     /// `klamm.http.users`.
     pub users: Option<Users>,

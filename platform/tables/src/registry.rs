@@ -12,7 +12,6 @@ use crate::rows::{Registry, SchemaAccess};
 /// Which schemas a table may show. Anyone who may write to a topic can name any schema id there, and would then see that
 /// schema's fields in the catalog.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct SchemaPolicy {
     /// Whether the cluster has ACLs. Without them, a table takes every schema.
     pub has_acls: bool,

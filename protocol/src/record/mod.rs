@@ -40,11 +40,3 @@ pub use inflate::free_spare_decoders;
 pub use inspection::{BatchValidator, RecordSummary, ValidatedBatch};
 pub use reader::{OversizedRecord, Record, RecordIter};
 pub use validate::TimestampBounds;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BatchValidator as Inspection;
-#[doc(hidden)]
-pub use self::RecordSummary as RecordFacts;
-#[doc(hidden)]
-pub use self::ValidatedBatch as Inspected;

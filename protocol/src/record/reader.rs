@@ -39,7 +39,6 @@ pub struct Record {
 
 /// A record that was not inflated, see [`RecordIter::limit_records`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OversizedRecord {
     /// Offset minus the batch's base offset.
     pub offset_delta: i32,

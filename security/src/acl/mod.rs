@@ -92,10 +92,6 @@ impl Acl {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::AclDecision as Answer;
-
 #[cfg(test)]
 mod tests {
     use super::*;

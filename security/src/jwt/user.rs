@@ -9,7 +9,6 @@ use crate::Identity;
 
 /// The user that a provider's claims describe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TokenUser {
     /// The name.
     pub name: String,

@@ -15,17 +15,3 @@ pub use key::QuotaKey;
 pub use ledger::QuotaLedger;
 pub use meter::RateMeter;
 pub use table::{EntityName, QuotaBucket, QuotaEntity, QuotaError, QuotaLimit, QuotaTable};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::EntityName as Part;
-#[doc(hidden)]
-pub use self::QuotaBucket as Bucket;
-#[doc(hidden)]
-pub use self::QuotaEntity as Entity;
-#[doc(hidden)]
-pub use self::QuotaLedger as Ledger;
-#[doc(hidden)]
-pub use self::QuotaLimit as Limit;
-#[doc(hidden)]
-pub use self::RateMeter as Meter;

@@ -232,13 +232,3 @@ impl SaslExchange {
 
 #[cfg(test)]
 mod tests;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CredentialStore as Accounts;
-#[doc(hidden)]
-pub use self::SaslExchange as Exchange;
-#[doc(hidden)]
-pub use self::SaslFailure as Failure;
-#[doc(hidden)]
-pub use self::SaslStep as Step;

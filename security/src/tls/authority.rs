@@ -138,7 +138,3 @@ fn params(name: &str, validity: Validity) -> CertificateParams {
     (params.not_before, params.not_after) = validity.range();
     params
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::IssuedCertificate as Issued;

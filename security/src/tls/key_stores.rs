@@ -17,7 +17,6 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The state of a port's keys, for health and metrics. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyStatus {
     /// The name of the listener, or of the HTTP service.
     pub listener: String,

@@ -24,7 +24,3 @@ pub use rejection::watch_rejection;
 pub use renewal::ServerKeys;
 pub use store::{KeyAndChain, StoreError};
 pub use verify::outdated;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CertificateInfo as CertificateFacts;

@@ -45,7 +45,7 @@ fn call_unless_lost<T>(
         }
         bucket.list(MANIFESTS, "")?;
     }
-    Ok(call().map_err(|error| error.0))
+    Ok(call().map_err(|error| error.to_string()))
 }
 
 impl Tier {

@@ -312,7 +312,7 @@ impl Manifest {
         let len = len.filter(|len| *len <= MANIFEST_BYTES_MAX);
         let mut content = MAGIC.to_vec();
         content.put_i16(VERSION);
-        content.put_u32(len.ok_or_else(|| TierError("the manifest has over 1 GiB".to_owned()))?);
+        content.put_u32(len.ok_or_else(|| TierError::Other("the manifest has over 1 GiB".to_owned()))?);
         content.put_u32(crc_fast::crc32_iscsi(&body));
         content.put_slice(&body);
         bucket.put(&name.object(), content.into())
@@ -325,7 +325,7 @@ impl Manifest {
     pub fn read(bucket: &dyn Bucket, name: &BackupName) -> Result<Manifest, TierError> {
         Manifest::read_if_sound(bucket, name)?.ok_or_else(|| {
             let object = name.object();
-            TierError(format!("{object} is damaged, or was written by a later release"))
+            TierError::Other(format!("{object} is damaged, or was written by a later release"))
         })
     }
 

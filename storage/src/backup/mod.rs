@@ -26,35 +26,3 @@ pub use self::manifest::{BackupChunk, BackupName, BackupReport, LogBackup, Manif
 pub use self::pack::{ChunkRead, PackedChunk, write_pack};
 pub use self::prune::{BackupPruner, LiveTiers};
 pub use self::read::BackupReader;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BackupCheck as Checking;
-#[doc(hidden)]
-pub use self::BackupChunk as Piece;
-#[doc(hidden)]
-pub use self::BackupDefect as Defect;
-#[doc(hidden)]
-pub use self::BackupPruner as Pruning;
-#[doc(hidden)]
-pub use self::BackupReport as Report;
-#[doc(hidden)]
-pub use self::BackupStep as NextCopy;
-#[doc(hidden)]
-pub use self::ChunkRead as PieceRead;
-#[doc(hidden)]
-pub use self::LogBackupWriter as Copying;
-#[doc(hidden)]
-pub use self::LogCut as Cut;
-#[doc(hidden)]
-pub use self::OriginLookup as Origins;
-#[doc(hidden)]
-pub use self::PackedChunk as Packed;
-#[doc(hidden)]
-pub use self::SkippedPartition as LeftOut;
-#[doc(hidden)]
-pub use self::TierOrigin as Origin;
-#[doc(hidden)]
-pub use self::UploadDestination as Destination;
-#[doc(hidden)]
-pub use self::inheriting_bucket as inheriting;

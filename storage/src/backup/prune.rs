@@ -182,7 +182,7 @@ impl BackupPruner {
 
     fn plan(&mut self) -> Result<(), TierError> {
         if self.needs_complete && !Manifest::read(&*self.bucket, &self.newest)?.left_out.is_empty() {
-            return Err(TierError("the newest backup lacks a partition".to_owned()));
+            return Err(TierError::Other("the newest backup lacks a partition".to_owned()));
         }
         let mut names = BackupName::list(&*self.bucket)?;
         names.retain(|name| name.cluster_id == self.newest.cluster_id && name.number <= self.newest.number);

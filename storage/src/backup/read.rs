@@ -70,7 +70,7 @@ impl<'a> BackupReader<'a> {
 
     fn parse(&self, bytes: Bytes, name: &str) -> Result<Vec<Batch>, TierError> {
         let batches: Result<Vec<Batch>, _> = Batches::new(bytes).collect();
-        let mut batches = batches.map_err(|error| TierError(format!("{name} is damaged: {error}")))?;
+        let mut batches = batches.map_err(|error| TierError::Other(format!("{name} is damaged: {error}")))?;
         batches.retain(|batch| batch.header().last_offset() >= self.next);
         Ok(batches)
     }
@@ -86,7 +86,9 @@ pub(super) fn read_chunk(
     let position = chunk.position.unsigned_abs();
     let bytes = bucket.get(&name, position..position + chunk.bytes.unsigned_abs())?;
     if crc_fast::crc32_iscsi(&bytes).cast_signed() != chunk.crc {
-        return Err(TierError(format!("{name} is damaged at position {position}")));
+        return Err(TierError::Other(format!(
+            "{name} is damaged at position {position}"
+        )));
     }
     Ok((name, bytes))
 }

@@ -88,15 +88,3 @@ pub(crate) fn run_all(
     }
     completions
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::IoCompletion as LaneDone;
-#[doc(hidden)]
-pub use self::IoJob as LaneJob;
-#[doc(hidden)]
-pub use self::IoJobError as LaneError;
-#[doc(hidden)]
-pub use self::IoQueue as Lane;
-#[doc(hidden)]
-pub use self::IoStats as Done;

@@ -88,7 +88,6 @@ impl Log {
     }
 
     /// Drops the batches from the tail that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
-    #[doc(hidden)]
     #[inline]
     pub fn release_behind_readers(&self, offset: i64, new_bytes: u64) {
         self.tail.release_behind_readers(offset, new_bytes);
@@ -263,7 +262,9 @@ impl LookupJob {
     /// As for [`ReadJob::run`], and [`ReadError::Offline`] if the bucket fails.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         let tiered = self.tier.as_ref().map(|tier| tier.find(self.lookup)).transpose();
-        let tiered = tiered.map_err(|error| ReadError::Offline(error.0))?.flatten();
+        let tiered = tiered
+            .map_err(|error| ReadError::Offline(error.to_string()))?
+            .flatten();
         let Some(tiered) = tiered.filter(|found| found.offset < self.bound) else {
             return self.run_locally();
         };

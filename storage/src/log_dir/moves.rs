@@ -206,7 +206,3 @@ impl LogDir {
         self.fs.sync_dir(&self.path)
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::InterruptedMoves as Interrupted;

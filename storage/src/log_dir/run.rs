@@ -94,10 +94,6 @@ impl LogDir {
     }
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BrokerRun as Run;
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;

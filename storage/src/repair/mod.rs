@@ -471,9 +471,3 @@ pub fn read_valid_batches(
     }
     Ok(found)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::RepairAction as Need;
-#[doc(hidden)]
-pub use self::read_valid_batches as read_sound;

@@ -336,7 +336,3 @@ pub(crate) fn put(fs: &dyn Fs, path: &Path, content: Bytes, sync: bool) -> io::R
     }
     fs.rename(temporary, path)
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::MountIdentity as Whereabouts;

@@ -14,36 +14,16 @@ pub const LISTED_MAX: usize = 200;
 
 /// Why a call to a bucket has failed, or what is wrong with an object. A failed call may still take effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{0}")]
-pub struct TierError(pub String);
-
-/// A failed read of a bucket, by what a retry can expect.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
-pub enum BucketReadError {
+pub enum TierError {
     /// The store asks for fewer requests.
     #[error("{0}")]
-    Throttled(TierError),
+    Throttled(String),
     /// The object ends before the range does.
     #[error("{0}")]
-    BeyondEnd(TierError),
+    BeyondEnd(String),
     /// Any other cause.
     #[error("{0}")]
-    Other(TierError),
-}
-
-impl From<TierError> for BucketReadError {
-    fn from(error: TierError) -> BucketReadError {
-        BucketReadError::Other(error)
-    }
-}
-
-impl BucketReadError {
-    /// The error without its kind.
-    pub fn into_inner(self) -> TierError {
-        let (Self::Throttled(error) | Self::BeyondEnd(error) | Self::Other(error)) = self;
-        error
-    }
+    Other(String),
 }
 
 /// A store of objects. Names have `/` between their parts. Every call blocks; a remote store sets it a time limit.
@@ -75,23 +55,6 @@ pub trait Bucket: Send + Sync {
     /// # Errors
     /// [`TierError`].
     fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError>;
-
-    /// [`Bucket::get`] for callers that retry.
-    ///
-    /// # Errors
-    /// [`BucketReadError`].
-    fn try_get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketReadError> {
-        self.get(name, range).map_err(crate::compat::read_error_by_text)
-    }
-
-    /// [`Bucket::list`] for callers that retry.
-    ///
-    /// # Errors
-    /// [`BucketReadError`].
-    fn try_list(&self, folder: &str, after: &str) -> Result<Vec<String>, BucketReadError> {
-        self.list(folder, after)
-            .map_err(crate::compat::read_error_by_text)
-    }
 
     /// Deletes an object, if it exists.
     ///

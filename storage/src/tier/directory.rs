@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bucket::holds;
-use super::{Bucket, BucketReadError, LISTED_MAX, TierError};
+use super::{Bucket, LISTED_MAX, TierError};
 use crate::segment::ignore_not_found;
 use crate::sys::{self, Fs, Mode};
 
@@ -26,13 +26,13 @@ impl DirectoryBucket {
 
     fn with_path<T>(&self, name: &str, call: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, TierError> {
         if !self.fs.exists(&self.root).unwrap_or(false) {
-            return Err(TierError(format!(
+            return Err(TierError::Other(format!(
                 "there is no directory {}",
                 self.root.display()
             )));
         }
         let path = self.root.join(name);
-        call(&path).map_err(|error| TierError(format!("{}: {error}", path.display())))
+        call(&path).map_err(|error| TierError::Other(format!("{}: {error}", path.display())))
     }
 }
 
@@ -58,16 +58,14 @@ impl Bucket for DirectoryBucket {
         })?;
         // Any other error means a share without locks.
         if matches!(&lock, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
-            return Err(TierError(format!("another process holds the lock {name}.lock")));
+            return Err(TierError::Other(format!(
+                "another process holds the lock {name}.lock"
+            )));
         }
         Ok(holds(self, name, expected)? && self.put(name, content).map(|()| true)?)
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
-        self.try_get(name, range).map_err(BucketReadError::into_inner)
-    }
-
-    fn try_get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketReadError> {
         let bytes = self.with_path(name, |path| {
             let file = self.fs.open(path, Mode::Read)?;
             let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
@@ -77,12 +75,8 @@ impl Bucket for DirectoryBucket {
         bytes.ok_or_else(|| {
             let path = self.root.join(name);
             let message = format!("{}: the file ends before the bytes asked for", path.display());
-            BucketReadError::BeyondEnd(TierError(message))
+            TierError::BeyondEnd(message)
         })
-    }
-
-    fn try_list(&self, folder: &str, after: &str) -> Result<Vec<String>, BucketReadError> {
-        Ok(self.list(folder, after)?)
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError> {

@@ -104,7 +104,7 @@ fn result_of(fault: BucketFault) -> Result<(), TierError> {
     match fault {
         BucketFault::Nothing | BucketFault::Twice | BucketFault::Flipped => Ok(()),
         BucketFault::Refused | BucketFault::Unanswered | BucketFault::Late => {
-            Err(TierError("the store fails".to_owned()))
+            Err(TierError::Other("the store fails".to_owned()))
         }
     }
 }
@@ -133,10 +133,10 @@ impl MemoryBucket {
         let fault = contents.begin_call(name);
         contents.writes += u64::from(!name.starts_with(OWNERS));
         if contents.is_locked && content.is_none() {
-            return Err(TierError("deletions are denied".to_owned()));
+            return Err(TierError::Other("deletions are denied".to_owned()));
         }
         if contents.is_full && content.is_some() && !name.starts_with(OWNERS) {
-            return Err(TierError("the quota is exceeded".to_owned()));
+            return Err(TierError::Other("the quota is exceeded".to_owned()));
         }
         let name = name.to_owned();
         let write = PendingWrite {
@@ -171,7 +171,7 @@ impl Bucket for MemoryBucket {
             .get(name)
             .and_then(|object| object.get(start..end));
         let mut bytes = found
-            .ok_or_else(|| TierError(format!("there is no {name}")))?
+            .ok_or_else(|| TierError::Other(format!("there is no {name}")))?
             .to_vec();
         if let Some(last) = bytes.last_mut().filter(|_| fault == BucketFault::Flipped) {
             *last ^= 1;
@@ -192,9 +192,3 @@ impl Bucket for MemoryBucket {
         self.write(name, None, None).map(drop)
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BucketContents as Contents;
-#[doc(hidden)]
-pub use self::BucketFault as Mishap;

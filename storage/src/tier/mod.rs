@@ -26,7 +26,7 @@ mod read;
 mod tests;
 pub(crate) mod upload;
 
-pub use self::bucket::{Bucket, BucketReadError, LISTED_MAX, Tier, TierError, folder, probe_bucket};
+pub use self::bucket::{Bucket, LISTED_MAX, Tier, TierError, folder, probe_bucket};
 pub use self::compact::{CompactionPolicy, CompactionProgress, TierCompaction};
 pub use self::directory::DirectoryBucket;
 pub use self::format::TierPointer;
@@ -34,36 +34,3 @@ pub use self::object::free_spare_buffers;
 pub use self::owner::{FencedBucket, OwnerEpoch, OwnerMarker, WritePermit, not_owner_message};
 pub use self::read::{BlockLocation, TierBlock, TierRetention, TrimResult, remove_some};
 pub use self::upload::{UploadError, UploadJob, UploadResult};
-pub use crate::compat::is_not_owner_error;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::BlockLocation as Place;
-#[doc(hidden)]
-pub use self::CompactionProgress as Stepped;
-#[doc(hidden)]
-pub use self::FencedBucket as Guarded;
-#[doc(hidden)]
-pub use self::OwnerEpoch as Tenure;
-#[doc(hidden)]
-pub use self::OwnerMarker as Mark;
-#[doc(hidden)]
-pub use self::TierBlock as Block;
-#[doc(hidden)]
-pub use self::TierCompaction as Compaction;
-#[doc(hidden)]
-pub use self::TierPointer as Pointer;
-#[doc(hidden)]
-pub use self::TierRetention as Retention;
-#[doc(hidden)]
-pub use self::TrimResult as Trimmed;
-#[doc(hidden)]
-pub use self::UploadResult as Uploaded;
-#[doc(hidden)]
-pub use self::WritePermit as Permit;
-#[doc(hidden)]
-pub use self::is_not_owner_error as is_foreign_place;
-#[doc(hidden)]
-pub use self::not_owner_message as foreign_place;
-#[doc(hidden)]
-pub use self::probe_bucket as try_out;

@@ -75,7 +75,7 @@ impl OwnerMarker {
         let folder = format!("{OWNERS}{cluster_id}");
         match bucket.get(&format!("{folder}/{NAME}"), 0..MARK_BYTES) {
             Ok(bytes) => OwnerMarker::decode(&bytes).map(Some).ok_or_else(|| {
-                TierError(format!(
+                TierError::Other(format!(
                     "{folder}/{NAME} is damaged: `klamm storage take-over` writes it again"
                 ))
             }),
@@ -174,8 +174,9 @@ impl FencedBucket {
     }
 
     fn check(&self) -> Result<(), TierError> {
-        let unconfirmed =
-            || TierError("it is not confirmed that this cluster owns its prefix in the bucket".to_owned());
+        let unconfirmed = || {
+            TierError::Other("it is not confirmed that this cluster owns its prefix in the bucket".to_owned())
+        };
         let permit = || {
             let permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner);
             permit.clone().ok_or_else(unconfirmed)
@@ -192,9 +193,9 @@ impl FencedBucket {
                 claim.retain(|owner_epoch| owner_epoch.broker_epoch >= broker_epoch);
                 mark.is_of(&claim).then_some(()).ok_or_else(unconfirmed)
             }
-            Some(_) => Err(TierError(not_owner_message(&cluster_id))),
+            Some(_) => Err(TierError::Other(not_owner_message(&cluster_id))),
             None if claim.is_empty() => Ok(()),
-            None => Err(TierError(
+            None => Err(TierError::Other(
                 "the bucket lacks the mark of this cluster: all brokers need the same bucket".to_owned(),
             )),
         }

@@ -311,7 +311,7 @@ impl TierIndex<'_> {
 impl Tier {
     fn damaged(&self, part: ObjectRange) -> TierError {
         let ObjectRange { object, position, .. } = part;
-        TierError(format!(
+        TierError::Other(format!(
             "{}/{object} is damaged at position {position}",
             self.folder
         ))
@@ -373,7 +373,7 @@ impl Tier {
                 root.and_then(|root| self.index_of(self.root_at(root).ok()?).first(&matches).ok()?);
             earlier.map(Some).ok_or(error)
         })?;
-        location.ok_or_else(|| TierError(format!("{} has no offset {offset}", self.folder)))
+        location.ok_or_else(|| TierError::Other(format!("{} has no offset {offset}", self.folder)))
     }
 
     /// Reads a block.

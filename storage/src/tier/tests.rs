@@ -211,7 +211,10 @@ fn a_wrong_byte_in_an_object_is_an_error_or_is_never_read() {
             .insert(name.clone(), damaged.into());
         let read = |offset| bench.tier.block(bench.tier.locate(offset)?);
         let error = read(0).and(read(1)).and(bench.tier.producers()).unwrap_err();
-        assert!(error.0.contains(&name) && error.0.contains("damaged"), "{error}");
+        assert!(
+            error.to_string().contains(&name) && error.to_string().contains("damaged"),
+            "{error}"
+        );
     }
 }
 

@@ -1,12 +1,10 @@
 //! Rules that neither the compiler nor clippy checks: imports between crates, forbidden text in sources, names
-//! without a meaning, types that cannot grow, broken tables, and broken references to pages and their headings.
+//! without a meaning, broken tables, and broken references to pages and their headings.
 //!
 //! Each rule is a function from the source tree to a list of violations, `path:line: what`. `tests/house.rs` expects
 //! empty lists for the real tree, and has an example of a violation for each rule.
 
 mod circles;
-mod exports;
-mod growth;
 mod links;
 mod order;
 mod retired;
@@ -14,7 +12,6 @@ mod source;
 mod tables;
 
 pub use circles::circles;
-pub use growth::{RELEASED_TYPES, exhaustive_types};
 pub use links::{links, page_paths};
 pub use order::{ORDER, order};
 pub use retired::retired_names;

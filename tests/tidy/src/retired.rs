@@ -4,12 +4,12 @@ use crate::{Source, code_lines};
 
 const RETIRED: &str = include_str!("../retired-names.txt");
 
-/// Finds definitions of types with a retired name. The hidden aliases of released names are imports, and so pass.
+/// Finds definitions of types with a retired name.
 pub fn retired_names(sources: &[Source]) -> Vec<String> {
     let retired: Vec<&str> = RETIRED.split_whitespace().collect();
     let mut complaints = Vec::new();
     for source in sources {
-        if !source.is_rust() || source.path.starts_with("tests/released/") {
+        if !source.is_rust() {
             continue;
         }
         for (number, line) in code_lines(source) {

@@ -1,8 +1,8 @@
 //! The source tree follows the rules, and each rule finds an example of a violation.
 
 use klamm_tidy::{
-    ORDER, RELEASED_TYPES, Source, broken_tables, circles, exhaustive_types, imports, leftovers, links,
-    long_files, names, order, page_paths, retired_names, root, sources,
+    ORDER, Source, broken_tables, circles, imports, leftovers, links, long_files, names, order, page_paths,
+    retired_names, root, sources,
 };
 
 fn tree() -> Vec<Source> {
@@ -297,41 +297,6 @@ fn no_type_has_a_retired_name() {
     assert_eq!(caught("pub(in crate::a) struct Errand<T>(T);\n"), 1);
     assert_eq!(caught("type Place = (Str, i32);\n    enum Said {}\n"), 2);
     assert_eq!(caught("pub struct PlacementPolicy;\n"), 0);
-    assert_eq!(caught("#[doc(hidden)]\npub use self::IoQueue as Lane;\n"), 0);
-}
-
-#[test]
-fn new_types_can_grow_and_released_ones_stay() {
-    none(exhaustive_types(&tree(), RELEASED_TYPES));
-    let caught = |text, released| exhaustive_types(&one("storage/src/lib.rs", text), released).len();
-    for text in [
-        "pub struct A { pub a: u8 }",
-        "pub mod m { pub enum A { B } }",
-        "mod m { pub struct A(pub u8); } pub use self::m::{A as B};",
-        "mod m { mod n { pub enum A {} } pub use n::*; } pub use crate::m::A;",
-    ] {
-        assert_eq!(caught(text, ""), 1, "{text}");
-    }
-    for text in [
-        "pub struct A { pub a: u8, pub(crate) b: u8 }",
-        "#[non_exhaustive] pub enum A { B }",
-        "mod m { pub enum A { B } } pub(crate) use m::A;",
-    ] {
-        assert_eq!(caught(text, ""), 0, "{text}");
-    }
-    let released = "klamm_storage::A 1\n";
-    assert_eq!(
-        caught("mod compat { pub enum A { B } } pub use compat::A;", released),
-        0
-    );
-    for text in [
-        "pub enum A { B, C }",
-        "pub enum A { B(u8) }",
-        "#[non_exhaustive] pub enum A { B }",
-        "",
-    ] {
-        assert_eq!(caught(text, released), 1, "{text}");
-    }
 }
 
 #[test]

@@ -101,7 +101,3 @@ fn sizes(dirs: &LogDirs) -> BTreeMap<(i32, &str, i32), u64> {
     }
     sizes
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::read_placement as look;

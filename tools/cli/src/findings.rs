@@ -9,7 +9,6 @@ use crate::Failure;
 
 /// A value of `--accept-missing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-#[non_exhaustive]
 #[expect(
     missing_docs,
     reason = "clap would print a comment for each value, and the names say all"

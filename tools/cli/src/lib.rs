@@ -84,15 +84,3 @@ pub use self::signals::StopSignals;
 pub use self::standby::StandbyArgs;
 pub use self::timestamps::{iso, timestamp_ms};
 pub use klamm_client::clock::unix_ms as now_ms;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ClusterArgs as At;
-#[doc(hidden)]
-pub use self::FormatArgs as Shown;
-#[doc(hidden)]
-pub use self::ProgressBar as Bar;
-#[doc(hidden)]
-pub use self::StopSignals as Stops;
-#[doc(hidden)]
-pub use klamm_link::{ProgressReader, respond_to_probe, run_link};

@@ -79,9 +79,3 @@ impl KafkaLock {
         Ok(Some(KafkaLock { _file: file }))
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::CoordinatorCounts as Census;
-#[doc(hidden)]
-pub use self::DirectorySummary as Found;

@@ -16,7 +16,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Both ends of a link.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LinkDefinition {
     /// The cluster with this setting, as the other one reaches it.
     pub own: ClusterEndpoint,
@@ -28,7 +27,6 @@ pub struct LinkDefinition {
 
 /// How the brokers of one cluster reach another.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterEndpoint {
     pub cluster_id: String,
     pub bootstrap: String,

@@ -3,24 +3,16 @@
 //! The broker reads the link's `definition`, and runs its loop in a `host`. That reaches both clusters through `access`, copies
 //! records with the code in `mirror`, and `security` beside them. `way_back` tries the link's other direction, and a
 //! `returning` primary asks whether it still has that role.
-//!
-//! The hidden modules are shared with the commands. They are not for other programs, and change between releases.
 
-#[doc(hidden)]
 pub mod access;
-#[doc(hidden)]
 pub mod broker_check;
-#[doc(hidden)]
 pub mod definition;
 mod group_settings;
 mod host;
-#[doc(hidden)]
 pub mod mirror;
 mod returning;
-#[doc(hidden)]
 pub mod security;
 mod verified_dial;
-#[doc(hidden)]
 pub mod way_back;
 
 pub use self::host::run_link;

@@ -33,7 +33,7 @@ pub const WITHHELD: &str =
 pub fn lacks_passwords(journal: &LinkJournal, progress: &MirrorProgress) -> bool {
     // A link of 0.3.0 says so only in its warning.
     let has_warned = || progress.warnings.iter().any(|line| line.starts_with(WITHHELD));
-    journal.notes.lacks_passwords.unwrap_or_else(has_warned)
+    journal.state.notes.lacks_passwords.unwrap_or_else(has_warned)
 }
 
 /// The users, ACLs and quotas of a cluster.
@@ -126,7 +126,7 @@ pub async fn compare_security(
         warnings.push(format!("the settings of groups are not copied: {error}"));
         present_groups.clone()
     });
-    let known_own = match journal.notes.knows_origins {
+    let known_own = match journal.state.notes.knows_origins {
         true => journal.state.own.clone(),
         false => BTreeSet::new(),
     };
@@ -134,7 +134,7 @@ pub async fn compare_security(
     let mut known_copied = journal.state.copied.clone();
     // The ACLs and quotas that an old primary has got after the cut would pass for its own, and return with a failback. Users
     // stay: a link that could not read their passwords has never copied them. Only the first comparison finds no note on that.
-    let is_return = was_failover && journal.notes.lacks_passwords.is_none();
+    let is_return = was_failover && journal.state.notes.lacks_passwords.is_none();
     if is_return {
         known_copied.extend(hashes_without(&present_acls, &journal.state.own));
         known_copied.extend(hashes_without(&present.quotas, &journal.state.own));
@@ -163,16 +163,12 @@ pub async fn compare_security(
             ));
         }
     }
-    let mut notes = journal.notes.clone();
+    let mut notes = journal.state.notes.clone();
     notes.knows_origins = true;
     notes.lacks_passwords = Some(is_klamm && !wanted.unreadable_users.is_empty());
-    if known != (&copied, &own) || notes != journal.notes {
-        let state = LinkState {
-            copied,
-            own,
-            ..journal.state.clone()
-        };
-        journal.write_with(standby, state, notes).await?;
+    if known != (&copied, &own) || notes != journal.state.notes {
+        let state = LinkState { copied, own, notes, ..journal.state.clone() };
+        journal.write(standby, state).await?;
     }
     let kept_users = users.kept.iter().filter_map(|name| present.credentials.get(name));
     let kept_users = BTreeSet::from_iter(kept_users.map(|one| one.user.to_string()));

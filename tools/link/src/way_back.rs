@@ -49,7 +49,6 @@ struct ProbeResponse {
 /// What a probe has found.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum ProbeOutcome {
     Reached,
     /// Why the primary does not reach the standby.

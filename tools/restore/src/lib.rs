@@ -30,11 +30,3 @@ pub use node::{NewNode, RestoreAttempt, RestoreSummary};
 pub use records::LogRecords;
 pub use store::{Clock, Store};
 pub use unfinished::UnfinishedRestore;
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::RestoreAttempt as Attempt;
-#[doc(hidden)]
-pub use self::RestoreSummary as Restored;
-#[doc(hidden)]
-pub use self::UnfinishedRestore as Unfinished;

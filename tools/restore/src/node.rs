@@ -202,7 +202,7 @@ impl NewNode {
             .collect();
         let written = self.write_logs(fs, backup, &own, &for_logs, &attempt.progress)?;
         if !attempt.accepts_losses && !backup.losses().is_empty() {
-            return Err(TierError("objects are missing or damaged".to_owned()).into());
+            return Err(TierError::Other("objects are missing or damaged".to_owned()).into());
         }
         for dir in &for_logs {
             let is_here = |written: &&RestoredLog<'_>| written.directory.parent() == Some(dir.path());

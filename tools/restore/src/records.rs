@@ -141,7 +141,7 @@ impl<'a> LogRecords<'a> {
             topic: self.additions.topic_partition.0.clone(),
             partition: self.additions.topic_partition.1,
             offsets,
-            reason: error.0,
+            reason: error.to_string(),
         });
         self.gaps += 1;
         // An abort marker may be among the lost batches. Without it, the producer's next commit would show aborted records.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use klamm_storage::tier::{Bucket, BucketReadError, TierError};
+use klamm_storage::tier::{Bucket, TierError};
 
 /// How long one call may keep failing.
 const RETRY_TIMEOUT_MS: u64 = 300_000;
@@ -66,7 +66,7 @@ impl Store {
         given_up.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn retrying<T>(&self, call: impl Fn() -> Result<T, BucketReadError>) -> Result<T, TierError> {
+    fn retrying<T>(&self, call: impl Fn() -> Result<T, TierError>) -> Result<T, TierError> {
         let (began_ms, mut pause_ms) = (self.clock.now_ms(), PAUSE_MS.0);
         loop {
             if let Some(error) = self.final_error() {
@@ -79,8 +79,7 @@ impl Store {
                 }
                 Err(error) => error,
             };
-            let is_throttled = matches!(error, BucketReadError::Throttled(_));
-            let error = error.into_inner();
+            let is_throttled = matches!(error, TierError::Throttled(_));
             let patience_ms = match is_throttled || self.has_responded.load(Ordering::Relaxed) {
                 true => RETRY_TIMEOUT_MS,
                 false => FIRST_RETRY_TIMEOUT_MS,
@@ -95,7 +94,7 @@ impl Store {
     }
 
     /// One request for the first bytes of `range`. The inner error says what is wrong with the object.
-    fn request(&self, name: &str, range: Range<u64>) -> Result<Result<Bytes, &'static str>, BucketReadError> {
+    fn request(&self, name: &str, range: Range<u64>) -> Result<Result<Bytes, &'static str>, TierError> {
         let missing = || self.missing.lock().unwrap_or_else(PoisonError::into_inner);
         if missing().contains(name) {
             return Ok(Err("is missing"));
@@ -106,7 +105,7 @@ impl Store {
             self.request_bytes.fetch_min(bytes, Ordering::Relaxed);
         };
         let began_ms = self.clock.now_ms();
-        let result = self.bucket.try_get(name, range.start..range.start + len);
+        let result = self.bucket.get(name, range.start..range.start + len);
         let took_ms = self.clock.now_ms() - began_ms;
         if took_ms > REQUEST_MS.end {
             shrink_to(len / 4);
@@ -120,8 +119,8 @@ impl Store {
                 }
                 Ok(Ok(bytes))
             }
-            Err(BucketReadError::BeyondEnd(_)) => Ok(Err("is cut short")),
-            Err(error @ BucketReadError::Throttled(_)) => Err(error),
+            Err(TierError::BeyondEnd(_)) => Ok(Err("is cut short")),
+            Err(error @ TierError::Throttled(_)) => Err(error),
             Err(_) if self.lacks(name) => {
                 missing().insert(name.to_owned());
                 Ok(Err("is missing"))
@@ -147,14 +146,14 @@ impl Store {
 
 impl Bucket for Store {
     fn put(&self, name: &str, _: Bytes) -> Result<(), TierError> {
-        Err(TierError(format!("a restore does not write {name}")))
+        Err(TierError::Other(format!("a restore does not write {name}")))
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
         let (mut parts, mut position) = (Vec::new(), range.start);
         while position < range.end {
             let part = self.retrying(|| self.request(name, position..range.end))?;
-            let part = part.map_err(|fault| TierError(format!("{name} {fault}")))?;
+            let part = part.map_err(|fault| TierError::Other(format!("{name} {fault}")))?;
             position += part.len() as u64;
             parts.push(part);
         }
@@ -165,10 +164,10 @@ impl Bucket for Store {
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError> {
-        self.retrying(|| self.bucket.try_list(folder, after))
+        self.retrying(|| self.bucket.list(folder, after))
     }
 
     fn delete(&self, name: &str) -> Result<(), TierError> {
-        Err(TierError(format!("a restore does not delete {name}")))
+        Err(TierError::Other(format!("a restore does not delete {name}")))
     }
 }

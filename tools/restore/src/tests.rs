@@ -54,13 +54,13 @@ impl Bucket for FlakyLink {
         const LIMIT_MS: u64 = 20_000;
         self.gets.fetch_add(1, Ordering::Relaxed);
         if self.now_ms() < self.throttles_until_ms.load(Ordering::Relaxed) {
-            return Err(TierError("the store answers 503 SlowDown".to_owned()));
+            return Err(TierError::Throttled("the store answers 503 SlowDown".to_owned()));
         }
         let ms = (range.end - range.start).checked_div(self.bytes_per_ms.load(Ordering::Relaxed));
         let ms = ms.unwrap_or(0);
         self.now_ms.fetch_add(ms.min(LIMIT_MS), Ordering::Relaxed);
         match ms > LIMIT_MS {
-            true => Err(TierError("the store does not answer".to_owned())),
+            true => Err(TierError::Other("the store does not answer".to_owned())),
             false => self.bucket.get(name, range),
         }
     }

@@ -208,7 +208,8 @@ mod tests {
         };
         let mut plan = FailoverPlan::default();
         let mirrors = ReplacedMirrors::from([("t".into(), Default::default())]);
-        forget_records(&mut state, &mut plan.absent, &mirrors);
+        forget_records(&mut state, &mirrors);
+        plan.absent = state.notes.absent;
         assert!(
             drill_refusal(&plan)
                 .unwrap()

@@ -39,7 +39,6 @@ const NO_VALUES: LastValues = LastValues {
 
 /// One of the two logs of an audit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AuditedLog {
     /// The copy.
     Mirror,

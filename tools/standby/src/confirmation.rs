@@ -54,8 +54,7 @@ pub(crate) async fn keep_confirming(
             continue;
         }
         // Only a write proves that no failover has begun while this process was paused or cut off.
-        let notes = journal.notes.clone();
-        journal.write_notes(own, notes).await?;
+        journal.rewrite(own).await?;
         drop(journal);
         // After a failure, the primary is still unconfirmed at the next poll.
         let _ = alter_cluster(primary, &vec![(CONFIRMED, Some("true".to_owned()))]).await;

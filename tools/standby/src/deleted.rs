@@ -43,14 +43,14 @@ impl LeftoverTopics {
         journal: &LinkJournal,
     ) -> Result<LeftoverTopics, LinkError> {
         let metadata = standby.metadata(None).await?;
-        let copied = CopiedTopics::without(&journal.notes.excluded_topics);
+        let copied = CopiedTopics::without(&journal.state.notes.excluded_topics);
         let names = metadata.topics.keys().filter(|name| copied.contains(name));
         let mut found = LeftoverTopics::default();
         for (name, settings) in topic_settings(standby, &Vec::from_iter(names.cloned())).await? {
             let entry = (metadata.topics.get(&*name)).map(|topic| (Str::from(&*name), topic.id));
             if settings.is_emptied {
                 found.emptied.extend(entry);
-            } else if has_deleted_source(&journal.state, &journal.notes.absent, &name, &settings) {
+            } else if has_deleted_source(&journal.state, &journal.state.notes.absent, &name, &settings) {
                 found.deleted.extend(entry);
             }
         }

@@ -50,12 +50,12 @@ pub(crate) async fn announce(
     let notes = LinkNotes {
         knows_origins: journal
             .as_ref()
-            .is_some_and(|journal| journal.notes.knows_origins),
-        excluded_topics: announced.notes.excluded_topics.clone(),
-        drill_generations: announced.notes.drill_generations,
+            .is_some_and(|journal| journal.state.notes.knows_origins),
+        excluded_topics: state.notes.excluded_topics.clone(),
+        drill_generations: state.notes.drill_generations,
         ..LinkNotes::default()
     };
-    let before = journal.map(|journal| journal.state.clone());
+    let before = journal.map(|journal| journal.state);
     let before = before.filter(|before| before.cluster_id == state.peer_id);
     if before
         .as_ref()
@@ -74,9 +74,10 @@ pub(crate) async fn announce(
         phase: LinkPhase::Demoting(Arc::new(common)),
         copied: &state.copied - &own,
         own,
+        notes,
         ..LinkState::default()
     };
-    LinkJournal::begin(old, end, demoted, notes).await.map(drop)
+    LinkJournal::begin(old, end, demoted).await.map(drop)
 }
 
 /// Sets aside what the new primary lacks, makes the topics its mirrors, and aborts the open transactions.

@@ -27,7 +27,7 @@ use crate::settings::{
     CopiedTopics, SOURCE, SettingChanges, alter_topics, await_role, listed, older_broker, set_drill,
     topic_settings,
 };
-use crate::state::{Cut, DrillPlan, DrillStage, HandoverTopic, LinkContext, LinkNotes, LinkPhase, LinkState};
+use crate::state::{Cut, DrillPlan, DrillStage, HandoverTopic, LinkContext, LinkPhase, LinkState};
 
 /// Asks the link to begin a drill, unless one runs.
 ///
@@ -39,10 +39,10 @@ pub async fn request_drill(standby: &impl ClusterAccess) -> Result<LinkJournal, 
             "broker {broker} is older than Klamm 0.4.0: upgrade it first"
         )));
     }
-    LinkJournal::request_change(standby, |state, notes| match (&state.phase, &notes.drill) {
+    LinkJournal::request_change(standby, |state| match (&state.phase, &state.notes.drill) {
         (LinkPhase::Following, None) => {
             state.failure = None;
-            notes.drill = Some(DrillStage::Requested);
+            state.notes.drill = Some(DrillStage::Requested);
             Ok(())
         }
         (LinkPhase::Following, Some(stage)) if stage.is_ending() => {
@@ -62,38 +62,38 @@ pub async fn request_drill(standby: &impl ClusterAccess) -> Result<LinkJournal, 
 /// # Errors
 /// If the cluster has no link.
 pub async fn request_drill_end(standby: &impl ClusterAccess) -> Result<LinkJournal, LinkError> {
-    LinkJournal::request_change(standby, |state, notes| {
-        begin_discarding(state, notes);
+    LinkJournal::request_change(standby, |state| {
+        begin_discarding(state);
         Ok(())
     })
     .await
 }
 
 /// Turns a drill towards its end, from any stage.
-pub(crate) fn begin_discarding(state: &mut LinkState, notes: &mut LinkNotes) {
-    let was_open = matches!(notes.drill, Some(DrillStage::Opening(_) | DrillStage::Open(_)));
-    notes.drill = match notes.drill.take() {
+pub(crate) fn begin_discarding(state: &mut LinkState) {
+    let was_open = matches!(state.notes.drill, Some(DrillStage::Opening(_) | DrillStage::Open(_)));
+    state.notes.drill = match state.notes.drill.take() {
         Some(DrillStage::Requested) => None,
         Some(DrillStage::Preparing(plan) | DrillStage::Opening(plan) | DrillStage::Open(plan)) => {
-            next_generation(state, notes);
+            next_generation(state);
             Some(DrillStage::Discarding { plan, was_open })
         }
         ending => ending,
     };
 }
 
-fn next_generation(state: &mut LinkState, notes: &mut LinkNotes) {
+fn next_generation(state: &mut LinkState) {
     state.generation += 1;
-    notes.drill_generations += 1;
+    state.notes.drill_generations += 1;
 }
 
 /// What a failover would do after it has ended the journal's drill; `None` while the topics are mirrors, as without a drill.
 pub fn plan_after_drill(journal: &LinkJournal) -> Option<FailoverPlan> {
-    let plan = journal.notes.drill.as_ref()?.stored_plan()?;
+    let plan = journal.state.notes.drill.as_ref()?.stored_plan()?;
     Some(FailoverPlan {
         handover: plan.handover.clone(),
         incomplete: plan.incomplete.clone(),
-        absent: journal.notes.absent.clone(),
+        absent: journal.state.notes.absent.clone(),
         replaced: journal
             .state
             .cut
@@ -115,17 +115,16 @@ pub(crate) async fn advance_drill(
     let mut broker_topics = cx.local_topics.clone();
     broker_topics.retain(|pattern| !excluded_topics.contains(pattern));
     let mut state = journal.state.clone();
-    let mut notes = journal.notes.clone();
-    notes.drill = match &journal.notes.drill {
+    state.notes.drill = match &journal.state.notes.drill {
         None | Some(DrillStage::Open(_)) => return Ok(()),
         Some(DrillStage::Requested) => {
-            let decide = async || plan_log_ends(own, &journal.state, &journal.notes.absent, false).await;
+            let decide = async || plan_log_ends(own, &journal.state, &journal.state.notes.absent, false).await;
             let failover = retrying(own, decide).await?;
             state.failure = drill_refusal(&failover);
             if state.failure.is_some() {
                 None
             } else {
-                next_generation(&mut state, &mut notes);
+                next_generation(&mut state);
                 Some(DrillStage::Preparing(Arc::new(
                     plan_drill(own, failover, cx, &broker_topics).await?,
                 )))
@@ -155,7 +154,7 @@ pub(crate) async fn advance_drill(
             };
             switch_mode(own, state.generation, Some(mode)).await?;
             discard_writes(own, journal, plan, &broker_topics).await?;
-            next_generation(&mut state, &mut notes);
+            next_generation(&mut state);
             Some(DrillStage::Closing)
         }
         Some(DrillStage::Closing) => {
@@ -164,7 +163,7 @@ pub(crate) async fn advance_drill(
         }
     };
     debug_assert!(state.cut == journal.state.cut, "a drill keeps the cut");
-    journal.write_with(own, state, notes).await
+    journal.write(own, state).await
 }
 
 /// Why no drill can begin with this plan: no failover could, or the drill's end could not return a mirror to the cut. A drill

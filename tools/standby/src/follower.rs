@@ -14,7 +14,7 @@ use crate::absent::{PARTITIONS_MAX, PartitionSet, carry_over};
 use crate::access::{ClusterAccess, EARLIEST, LATEST, LinkError, fetch, list_offsets, request_report};
 use crate::coordinator_logs::CoordinatorLogs;
 use crate::groups::{await_markers, present_offsets};
-use crate::journal::{Journal, LinkJournal};
+use crate::journal::LinkJournal;
 use crate::settings::{CopiedTopics, cluster_role, fence, topic_settings};
 use crate::settling::{settle_ahead, settle_stored};
 use crate::state::{AbsentTopics, Cut, CutTopic, LinkContext, LinkPhase};
@@ -72,8 +72,8 @@ impl CutFollower {
     /// A follower that goes on from the journal's cut. Its cuts wait at most `wait_ms` for a copy that fails.
     pub(crate) fn resuming(journal: &LinkJournal, wait_ms: i64) -> CutFollower {
         CutFollower {
-            tracker: RefCell::new(CutTracker::resuming(&journal.notes.absent, wait_ms)),
-            receipts_end: Cell::new(journal.notes.receipts_end),
+            tracker: RefCell::new(CutTracker::resuming(&journal.state.notes.absent, wait_ms)),
+            receipts_end: Cell::new(journal.state.notes.receipts_end),
             ..CutFollower::default()
         }
     }
@@ -85,7 +85,7 @@ impl CutFollower {
     pub async fn take_cut(
         &self,
         primary: &impl ClusterAccess,
-        journal: &Journal,
+        journal: &LinkJournal,
         cx: &LinkContext,
     ) -> Result<(), LinkError> {
         let state = &journal.state;
@@ -240,7 +240,7 @@ impl CutFollower {
     /// Writes a complete cut to the journal. After the last one of a switch, that begins the failover.
     ///
     /// # Errors
-    /// As for [`Journal::write`].
+    /// As for [`LinkJournal::write`].
     ///
     /// # Panics
     /// If the journal's phase copies no records. A failover would end its logs at one cut, and its transactions by another.
@@ -255,7 +255,6 @@ impl CutFollower {
             "a cut is stored only while records are copied"
         );
         let mut state = journal.state.clone();
-        let mut notes = journal.notes.clone();
         let absent = std::mem::take(&mut self.tracker.borrow_mut().completed_without);
         let lacking = cut.topics.iter().filter(|(name, _)| absent.contains_key(*name));
         (self.unsettled_absent).replace(
@@ -263,21 +262,21 @@ impl CutFollower {
                 .map(|(name, topic)| (name.clone(), topic.clone()))
                 .collect(),
         );
-        notes.receipts_end = self.receipts_end.get();
-        notes.absent = carry_over(
+        state.notes.receipts_end = self.receipts_end.get();
+        state.notes.absent = carry_over(
             &mut cut,
             absent,
             &state.cut.clone().unwrap_or_default(),
-            &notes.absent,
+            &state.notes.absent,
         );
-        self.note_catching_up(&mut notes.absent);
+        self.note_catching_up(&mut state.notes.absent);
         (state.deleted_topics).extend(state.cut.iter().flat_map(|before| before.topics.keys().cloned()));
         state.deleted_topics.retain(|name| !cut.topics.contains_key(name));
         if cut.is_final {
             state.phase = LinkPhase::Planning { keeps_all: false };
         }
         state.cut = Some(Arc::new(cut));
-        journal.write_with(standby, state, notes).await
+        journal.write(standby, state).await
     }
 
     fn note_catching_up(&self, absent: &mut AbsentTopics) {
@@ -295,7 +294,7 @@ impl CutFollower {
     pub async fn settle(
         &self,
         standby: &impl ClusterAccess,
-        journal: &Journal,
+        journal: &LinkJournal,
         interval_ms: i64,
     ) -> Result<(), LinkError> {
         if !journal.state.phase.copies() {

@@ -12,7 +12,7 @@ use crate::follower::CutFollower;
 use crate::generations::copy_generations;
 use crate::groups::end_sessions;
 use crate::host::{LinkHost, RecordCopy};
-use crate::journal::{JOURNAL_TOPIC, Journal, LinkJournal};
+use crate::journal::{JOURNAL_TOPIC, LinkJournal};
 use crate::phases::advance_phase;
 use crate::receipts::{keep_writing_receipts, write_first_receipt};
 use crate::reporter::{LinkActivity, LinkReporter};
@@ -78,7 +78,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
         journal: LinkJournal,
     ) -> Self {
         debug_assert!(
-            journal.state.phase.copies() && journal.notes.drill.is_none(),
+            journal.state.phase.copies() && journal.state.notes.drill.is_none(),
             "only a link that follows or switches copies records"
         );
         FollowingLink {
@@ -143,7 +143,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
         loop {
             self.own.pause(JOURNAL_INTERVAL_MS).await;
             let mut journal = self.lock_journal().await;
-            if Journal::current_end(self.own)
+            if LinkJournal::current_end(self.own)
                 .await
                 .is_ok_and(|end| end != journal.end)
             {
@@ -288,7 +288,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
                 stored == journal.state.cut,
                 "the copy has kept the records of the journal's cut"
             );
-            journal.notes.settings_ms = Some(self.security_ms.get().min(copy.settings_ms()));
+            journal.state.notes.settings_ms = Some(self.security_ms.get().min(copy.settings_ms()));
             self.follower.store_cut(self.own, &mut journal, cut).await?;
             self.reporter.report_journal(&journal);
             if !journal.state.phase.copies() {
@@ -370,6 +370,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
             let journal = self.lock_journal().await;
             // A source resumes at the offsets of the cut. Only without Connect's topic of offsets does it need older changes.
             let has_offsets = !journal
+                .state
                 .notes
                 .absent
                 .keys()
@@ -420,8 +421,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
             if self.is_mark_due.get() {
                 // Without a mark, nothing has proved yet that this process was not paused and replaced since it has compared.
                 let mut journal = self.lock_journal().await;
-                let notes = journal.notes.clone();
-                journal.write_notes(self.own, notes).await?;
+                journal.rewrite(self.own).await?;
             }
         }
         *last = changes;

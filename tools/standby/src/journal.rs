@@ -3,23 +3,20 @@
 //! The topic is a mirror, so a record is appended only at the offset that its writer expects. Of two brokers that both take
 //! themselves for the one with the link, or of a link and a command, only one can therefore make the next decision.
 
-use std::ops::Deref;
-
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_protocol::record::{BatchBuilder, Compression, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Str};
-use serde::{Deserialize, Serialize};
 
 use crate::access::{ClusterAccess, LATEST, LinkError, append_at_end, check, fetch, list_offsets, retrying};
 use crate::progress::DRILL_PHASE;
-use crate::state::{DrillStage, LinkNotes, LinkPhase, LinkState};
+use crate::state::{DrillStage, LinkPhase, LinkState};
 
 /// The topic. No mirror copies a topic that begins with two underscores.
 pub const JOURNAL_TOPIC: Str = Str::from_static("__klamm_standby");
 
 /// The key of each record, which names the format of its value.
 const FORMAT: &[u8] = b"link-1";
-/// The key during a drill. 0.3.0 refuses it: it would ignore the notes, and take the test records for the primary's.
+/// The key during a drill. A reader that knows no drills refuses it, and does not take the test records for the primary's.
 const DRILL_FORMAT: &[u8] = b"link-2";
 
 /// How often a command tries to write between the records of a link.
@@ -42,59 +39,15 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 
 /// The state of a link, as it was last read or written.
-#[derive(Clone, Debug)]
-pub struct Journal {
+#[derive(Clone, Debug, Default)]
+pub struct LinkJournal {
     /// The offset of the next record.
     pub end: i64,
     /// The state.
     pub state: LinkState,
 }
 
-/// A [`Journal`] with its notes.
-#[derive(Clone, Debug)]
-pub struct LinkJournal {
-    journal: Journal,
-    /// The rest of the state.
-    pub notes: LinkNotes,
-}
-
-/// The value of a record.
-#[derive(Serialize)]
-struct StoredRecord<'a> {
-    #[serde(flatten)]
-    state: &'a LinkState,
-    notes: &'a LinkNotes,
-}
-
-/// The notes in it. They are read apart from the state, as a flattened struct cannot read numbers as keys.
-#[derive(Deserialize)]
-struct StoredNotes {
-    #[serde(default)]
-    notes: LinkNotes,
-}
-
-impl Deref for LinkJournal {
-    type Target = Journal;
-
-    fn deref(&self) -> &Journal {
-        &self.journal
-    }
-}
-
-impl From<Journal> for LinkJournal {
-    fn from(journal: Journal) -> LinkJournal {
-        let notes = LinkNotes::default();
-        LinkJournal { journal, notes }
-    }
-}
-
-impl From<LinkJournal> for Journal {
-    fn from(whole: LinkJournal) -> Journal {
-        whole.journal
-    }
-}
-
-impl Journal {
+impl LinkJournal {
     /// The offset of the next record; 0 if there is no topic.
     ///
     /// # Errors
@@ -102,17 +55,15 @@ impl Journal {
     pub async fn current_end(cluster: &impl ClusterAccess) -> Result<i64, LinkError> {
         state_topic_end(cluster, &JOURNAL_TOPIC).await
     }
-}
 
-impl LinkJournal {
     /// Whether a drill was requested, and has not ended.
     pub fn has_drill(&self) -> bool {
-        self.notes.drill.is_some()
+        self.state.notes.drill.is_some()
     }
 
     /// Whether test clients can work.
     pub fn is_drill_open(&self) -> bool {
-        matches!(self.notes.drill, Some(DrillStage::Open(_)))
+        matches!(self.state.notes.drill, Some(DrillStage::Open(_)))
     }
 
     /// What the link does, for people and programs.
@@ -125,7 +76,9 @@ impl LinkJournal {
 
     /// The number of failovers and switches so far.
     pub fn failover_count(&self) -> u64 {
-        self.state.generation.saturating_sub(self.notes.drill_generations)
+        self.state
+            .generation
+            .saturating_sub(self.state.notes.drill_generations)
     }
 
     /// Reads the last record; `None` if there is none.
@@ -133,7 +86,7 @@ impl LinkJournal {
     /// # Errors
     /// If the cluster does not respond, or a later release has written the record.
     pub async fn read(cluster: &impl ClusterAccess) -> Result<Option<LinkJournal>, LinkError> {
-        let end = Journal::current_end(cluster).await?;
+        let end = LinkJournal::current_end(cluster).await?;
         if end == 0 {
             return Ok(None);
         }
@@ -143,20 +96,16 @@ impl LinkJournal {
         let batch = batch.ok_or(LinkError::Superseded)?;
         let record = (batch.records(INFLATE_LIMIT_BYTES).ok()).and_then(|mut records| records.next()?.ok());
         let record = record.filter(|record| matches!(record.key.as_deref(), Some(FORMAT | DRILL_FORMAT)));
-        let journal = record.and_then(|record| LinkJournal::decode_record(end, &record.value?));
+        let state = record.and_then(|record| serde_json::from_slice(&record.value?).ok());
         let unknown = || {
             LinkError::Failed(format!(
                 "the last record of {JOURNAL_TOPIC} has an unknown format"
             ))
         };
-        journal.ok_or_else(unknown).map(Some)
-    }
-
-    fn decode_record(end: i64, value: &[u8]) -> Option<LinkJournal> {
-        let state = serde_json::from_slice(value).ok()?;
-        let StoredNotes { notes } = serde_json::from_slice(value).ok()?;
-        let journal = Journal { end, state };
-        Some(LinkJournal { journal, notes })
+        Ok(Some(LinkJournal {
+            end,
+            state: state.ok_or_else(unknown)?,
+        }))
     }
 
     /// Notes the excluded topics, before a command changes the link's definition.
@@ -164,14 +113,14 @@ impl LinkJournal {
     /// # Errors
     /// If they change while the link does not follow. An old primary would set aside all records of a topic that is no longer excluded.
     pub async fn note_excluded(standby: &impl ClusterAccess, topics: &[String]) -> Result<(), LinkError> {
-        let noted = LinkJournal::request_change(standby, |state, notes| {
-            let follows = state.phase == LinkPhase::Following && notes.drill.is_none();
-            if !follows && notes.excluded_topics != topics {
+        let noted = LinkJournal::request_change(standby, |state| {
+            let follows = state.phase == LinkPhase::Following && state.notes.drill.is_none();
+            if !follows && state.notes.excluded_topics != topics {
                 return Err(LinkError::Failed(
                     "the excluded topics can be changed only in a standby that follows".to_owned(),
                 ));
             }
-            notes.excluded_topics = topics.to_vec();
+            state.notes.excluded_topics = topics.to_vec();
             Ok(())
         });
         noted.await.map(drop)
@@ -180,17 +129,16 @@ impl LinkJournal {
     /// Makes the change of a command, between the records of the link. Returns the journal after it.
     pub(crate) async fn request_change(
         standby: &impl ClusterAccess,
-        change: impl Fn(&mut LinkState, &mut LinkNotes) -> Result<(), LinkError>,
+        change: impl Fn(&mut LinkState) -> Result<(), LinkError>,
     ) -> Result<LinkJournal, LinkError> {
         let attempt = async || {
             let journal = LinkJournal::read(standby).await?;
             let mut journal =
                 journal.ok_or_else(|| LinkError::Failed("this cluster is no standby".to_owned()))?;
             let mut state = journal.state.clone();
-            let mut notes = journal.notes.clone();
-            change(&mut state, &mut notes)?;
-            if state != journal.state || notes != journal.notes {
-                journal.write_with(standby, state, notes).await?;
+            change(&mut state)?;
+            if state != journal.state {
+                journal.write(standby, state).await?;
             }
             Ok(journal)
         };
@@ -211,14 +159,13 @@ impl LinkJournal {
         cluster: &impl ClusterAccess,
         end: i64,
         state: LinkState,
-        notes: LinkNotes,
     ) -> Result<LinkJournal, LinkError> {
         create_state_topic(cluster, &JOURNAL_TOPIC).await?;
-        let mut journal = LinkJournal::from(Journal {
+        let mut journal = LinkJournal {
             end,
             state: LinkState::default(),
-        });
-        journal.write_with(cluster, state, notes).await?;
+        };
+        journal.write(cluster, state).await?;
         Ok(journal)
     }
 
@@ -226,27 +173,10 @@ impl LinkJournal {
     ///
     /// # Errors
     /// [`LinkError::Superseded`] if the journal has changed since it was read.
-    pub async fn write(&mut self, cluster: &impl ClusterAccess, state: LinkState) -> Result<(), LinkError> {
-        self.write_with(cluster, state, self.notes.clone()).await
-    }
-
-    pub(crate) async fn write_notes(
-        &mut self,
-        cluster: &impl ClusterAccess,
-        notes: LinkNotes,
-    ) -> Result<(), LinkError> {
-        self.write_with(cluster, self.state.clone(), notes).await
-    }
-
-    /// Replaces the state and the notes.
-    ///
-    /// # Errors
-    /// As for [`LinkJournal::write`].
-    pub async fn write_with(
+    pub async fn write(
         &mut self,
         cluster: &impl ClusterAccess,
         mut state: LinkState,
-        notes: LinkNotes,
     ) -> Result<(), LinkError> {
         debug_assert!(
             state.generation >= self.state.generation,
@@ -254,14 +184,10 @@ impl LinkJournal {
         );
         if state.phase != self.state.phase {
             // A switch sends this time as its step, which has to be above every mark.
-            let last_step = self.state.phase_ms.max(notes.reserved_mark);
+            let last_step = self.state.phase_ms.max(state.notes.reserved_mark);
             state.phase_ms = cluster.now_ms().max(last_step.saturating_add(1));
         }
-        let record = StoredRecord {
-            state: &state,
-            notes: &notes,
-        };
-        let value = serde_json::to_vec(&record).map_err(|error| LinkError::Failed(error.to_string()))?;
+        let value = serde_json::to_vec(&state).map_err(|error| LinkError::Failed(error.to_string()))?;
         if value.len() > STATE_BYTES_MAX {
             let mib = STATE_BYTES_MAX >> 20;
             return Err(LinkError::Failed(format!(
@@ -270,7 +196,7 @@ impl LinkJournal {
         }
         let mut batch = BatchBuilder::new(Compression::Lz4);
         batch.at(self.end, 0);
-        let format = if notes.drill.is_some() {
+        let format = if state.notes.drill.is_some() {
             DRILL_FORMAT
         } else {
             FORMAT
@@ -281,12 +207,14 @@ impl LinkJournal {
             append_at_end(cluster, &JOURNAL_TOPIC, &batch, start).await
         })
         .await?;
-        self.journal = Journal {
-            end: self.end + 1,
-            state,
-        };
-        self.notes = notes;
+        self.end += 1;
+        self.state = state;
         Ok(())
+    }
+
+    /// Writes the state again. That proves that no other process has written since this one has read the journal.
+    pub(crate) async fn rewrite(&mut self, cluster: &impl ClusterAccess) -> Result<(), LinkError> {
+        self.write(cluster, self.state.clone()).await
     }
 }
 

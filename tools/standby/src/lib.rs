@@ -12,7 +12,6 @@
 mod absent;
 mod access;
 mod audit;
-mod compat;
 mod confirmation;
 mod coordinator_logs;
 mod copy_planner;
@@ -56,7 +55,6 @@ pub use access::{
     ClusterAccess, LinkError, PARTITION_BYTES, PartitionRead, backup_step, fetch_request, fetched_partitions,
 };
 pub use audit::{AuditAccess, AuditedKeys, AuditedLog, PartitionAudit};
-pub use compat::{advance, request_phase};
 pub use confirmation::{await_proof_of_role, stored_role};
 pub use copy_planner::{CopyPlanner, DifferingMirror};
 pub use copy_round::{CopyAccess, CopyProblem, CopyRound, PartitionResults};
@@ -65,7 +63,7 @@ pub use follower::{CutFollower, check_partitions};
 pub use generations::keep_generations;
 pub use groups::end_sessions;
 pub use host::{LinkHost, RecordCopy};
-pub use journal::{JOURNAL_TOPIC, Journal, LinkJournal};
+pub use journal::{JOURNAL_TOPIC, LinkJournal};
 pub use partition_copy::{Comparison, CopyStage, LastBatch, MirrorTopic, PartitionCopy, compare};
 pub use phases::request_takeover;
 pub use progress::{CUT_SECONDS_MAX, MirrorProgress};

@@ -59,7 +59,7 @@ pub(crate) async fn advance_phase(
             let is_overdue = is_switch && own.now_ms() - state.phase_ms > SWITCH_PLANNING_MS;
             let decide = async || match is_switch && state.is_peer_klamm {
                 true => plan_switch(own, peer, &journal.state).await,
-                false => plan_log_ends(own, &journal.state, &journal.notes.absent, *keeps_all).await,
+                false => plan_log_ends(own, &journal.state, &journal.state.notes.absent, *keeps_all).await,
             };
             let mut plan = match retrying(own, decide).await {
                 Err(error) if is_overdue => FailoverPlan {
@@ -164,13 +164,13 @@ pub async fn request_takeover(
     phase: LinkPhase,
 ) -> Result<LinkJournal, LinkError> {
     let refused = |reason: &str| Err(LinkError::Failed(reason.to_owned()));
-    LinkJournal::request_change(standby, |state, notes| match state.phase {
+    LinkJournal::request_change(standby, |state| match state.phase {
         LinkPhase::Planning { .. } | LinkPhase::Promoting(_) | LinkPhase::Opening(_) => Ok(()),
         LinkPhase::Announcing(_) | LinkPhase::Primary => refused("this cluster is the primary"),
         LinkPhase::Demoting(_) => refused("this cluster is still becoming the standby"),
-        _ if notes.drill.is_some() && phase.copies() => refused("a drill runs in this cluster"),
+        _ if state.notes.drill.is_some() && phase.copies() => refused("a drill runs in this cluster"),
         LinkPhase::Following | LinkPhase::Switching { .. } | LinkPhase::Resuming => {
-            begin_discarding(state, notes);
+            begin_discarding(state);
             state.phase = phase.clone();
             state.failure = None;
             Ok(())

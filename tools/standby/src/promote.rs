@@ -213,7 +213,7 @@ impl FailoverPlan {
     /// Takes the mirrors of deleted topics out of the plan, so that those topics do not return. Excluded topics stay in it.
     pub fn leave_out_deleted(&mut self, journal: &LinkJournal) {
         let mut deleted = std::mem::take(&mut self.without_source);
-        let copied = CopiedTopics::without(&journal.notes.excluded_topics);
+        let copied = CopiedTopics::without(&journal.state.notes.excluded_topics);
         deleted.retain(|name, _| copied.contains(name));
         self.handover.topics.retain(|name, _| !deleted.contains_key(name));
         self.set_aside.retain(|name, _| !deleted.contains_key(name));

@@ -10,7 +10,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use crate::access::{ClusterAccess, LinkError, check, retrying};
 use crate::rewinds::check_truncated;
 use crate::settings::{SOURCE, alter_topics};
-use crate::state::{AbsentTopic, AbsentTopics, LinkState};
+use crate::state::{AbsentTopic, LinkState};
 
 /// The ids of such mirrors, by name.
 pub type ReplacedMirrors = BTreeMap<Str, Uuid>;
@@ -41,7 +41,7 @@ impl LinkState {
 
 /// Makes the stored cut do without the records of mirrors that are copied again. Their topics stay the same, so the cut keeps the
 /// offsets of groups. A failover opens the new mirrors as they are, and its command then exits with an error. A drill is refused.
-pub(crate) fn forget_records(state: &mut LinkState, absent: &mut AbsentTopics, mirrors: &ReplacedMirrors) {
+pub(crate) fn forget_records(state: &mut LinkState, mirrors: &ReplacedMirrors) {
     let Some(cut) = state.cut.as_mut().map(Arc::make_mut) else {
         return;
     };
@@ -58,7 +58,7 @@ pub(crate) fn forget_records(state: &mut LinkState, absent: &mut AbsentTopics, m
             is_catching_up: true,
             is_copied_again: true,
         };
-        absent.insert(name.to_string(), whole);
+        state.notes.absent.insert(name.to_string(), whole);
     }
 }
 

@@ -99,7 +99,7 @@ impl<'a, H: LinkHost> LinkReporter<'a, H> {
         progress.cut_ms = state.cut.as_ref().map(|cut| cut.at_ms);
         progress.caught_up_ms = match progress.cut_ms {
             // A drill has taken the later records out of the mirrors.
-            Some(cut_ms) if journal.notes.drill.is_some() => cut_ms,
+            Some(cut_ms) if journal.state.notes.drill.is_some() => cut_ms,
             cut_ms => progress.caught_up_ms.max(cut_ms.unwrap_or(0)),
         };
         self.progress.replace(progress);
@@ -117,6 +117,7 @@ impl<'a, H: LinkHost> LinkReporter<'a, H> {
 
 fn copied_again(journal: &LinkJournal) -> Option<String> {
     let topics = journal
+        .state
         .notes
         .absent
         .iter()

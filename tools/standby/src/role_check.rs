@@ -19,7 +19,6 @@ const AWAY_MS: i64 = 10_000;
 
 /// What the settings of a cluster say about its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StoredRole {
     /// It has no other cluster.
     Unlinked,

@@ -11,7 +11,7 @@ use crate::confirmation::keep_confirming;
 use crate::drill::advance_drill;
 use crate::following::{BACKOFF_MS, FollowingLink, JOURNAL_INTERVAL_MS};
 use crate::host::LinkHost;
-use crate::journal::{Journal, LinkJournal};
+use crate::journal::LinkJournal;
 use crate::phases::advance_phase;
 use crate::progress::MirrorProgress;
 use crate::reporter::{LinkActivity, LinkReporter};
@@ -73,7 +73,7 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
         }
         if journal.end != self.written_end.get() {
             // A read may come from a leader that was replaced. A write cannot.
-            journal.write(own, journal.state.clone()).await?;
+            journal.rewrite(own).await?;
         }
         self.host.expect_source(ExpectedSource::of(&journal));
         loop {
@@ -84,7 +84,7 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
             if journal.is_drill_open() || journal.state.phase == LinkPhase::Primary {
                 self.reporter.report_error(LinkActivity::Phase, None);
                 return self.await_command(journal).await;
-            } else if journal.notes.drill.is_some() {
+            } else if journal.state.notes.drill.is_some() {
                 advance_drill(own, &mut journal, self.cx, self.host.excluded_topics()).await?;
             } else if journal.state.phase.copies() {
                 let following =
@@ -114,7 +114,7 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
         let changed = pin!(async {
             loop {
                 let journal = shared.lock(own).await;
-                if Journal::current_end(own).await? != journal.end {
+                if LinkJournal::current_end(own).await? != journal.end {
                     return Ok::<(), LinkError>(());
                 }
                 drop(journal);
@@ -148,7 +148,7 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
 
     async fn until_journal_changes(&self, end: i64) -> Result<(), LinkError> {
         let own = self.host.own_cluster();
-        while !Journal::current_end(own)
+        while !LinkJournal::current_end(own)
             .await
             .is_ok_and(|current| current != end)
         {

@@ -29,7 +29,6 @@ pub struct TopicSelection {
 /// A pattern that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{pattern}` is not a topic's name, a prefix with a final *, or a regular expression: {reason}")]
-#[non_exhaustive]
 pub struct InvalidPattern {
     /// The pattern.
     pub pattern: String,
@@ -39,7 +38,6 @@ pub struct InvalidPattern {
 
 /// A pattern that probably does not do what its author expects.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants and their fields")]
 pub enum SelectionWarning {
     #[error("no topic matches `{pattern}`")]

@@ -30,7 +30,6 @@ pub struct ExpectedSource {
 
 /// Why a broker is not verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SourceError {
     /// It has not responded.
     #[error(transparent)]
@@ -78,7 +77,7 @@ impl ExpectedSource {
             standby_id: journal.state.cluster_id.clone(),
             is_klamm: journal.state.is_peer_klamm,
             generation: journal.state.peer_generation,
-            mark: journal.notes.mark,
+            mark: journal.state.notes.mark,
         }
     }
 
@@ -158,22 +157,23 @@ pub(crate) async fn raise_mark(
     }
     ExpectedSource::of(&journal).check_role(&found)?;
     // No two processes get the same number. Otherwise one that was paused could give a restored primary the missing mark.
-    let mut notes = journal.notes.clone();
-    let mark = notes
+    let mut state = journal.state.clone();
+    let mark = state
+        .notes
         .reserved_mark
         .max(found.step.unwrap_or(0))
         .max(journal.state.phase_ms)
         .saturating_add(1);
-    notes.reserved_mark = mark;
-    journal.write_notes(own, notes).await?;
+    state.notes.reserved_mark = mark;
+    journal.write(own, state).await?;
     let generation = found.role.generation.min(journal.state.generation);
     // A failover must not wait for the primary.
     drop(journal);
     set_mark(source, broker, generation, mark).await?;
     let mut journal = shared.lock(own).await;
-    let mut notes = journal.notes.clone();
-    notes.mark = notes.mark.max(Some(mark));
-    journal.write_notes(own, notes).await?;
+    let mut state = journal.state.clone();
+    state.notes.mark = state.notes.mark.max(Some(mark));
+    journal.write(own, state).await?;
     Ok(Some(ExpectedSource::of(&journal)))
 }
 

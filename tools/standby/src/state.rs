@@ -48,7 +48,6 @@ pub type AbsentTopics = BTreeMap<String, AbsentTopic>;
 
 /// The partitions of one topic that a cut lacks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AbsentTopic {
     /// Their indexes.
     pub partitions: BTreeSet<usize>,
@@ -170,6 +169,9 @@ pub struct LinkState {
     pub own: BTreeSet<u64>,
     /// Why the last switch or failover was given up.
     pub failure: Option<String>,
+    /// The marks, the drill, and what the link has found in the primary.
+    #[serde(default)]
+    pub notes: LinkNotes,
 }
 
 impl LinkState {
@@ -183,10 +185,9 @@ impl LinkState {
     }
 }
 
-/// The rest of a link's state, beside its [`LinkState`]. A record of 0.3.0 has none of it.
+/// The object `notes` in a stored [`LinkState`]. Each of its members may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LinkNotes {
     /// The last mark that the primary has confirmed.
     pub mark: Option<i64>,

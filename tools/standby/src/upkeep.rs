@@ -216,16 +216,16 @@ impl<'a, H: LinkHost> MirrorUpkeep<'a, H> {
             return Ok(());
         };
         let mut journal = self.journal.lock(own).await;
-        let mut notes = journal.notes.clone();
+        let mut state = journal.state.clone();
         let expired = expired_mirrors(
-            &mut notes.deleted_ms,
+            &mut state.notes.deleted_ms,
             &leftovers.deleted,
             cut.at_ms,
             H::DELETED_KEPT_MS,
         );
         // Before a deletion, the write proves that no other process has replaced this one.
-        if notes != journal.notes || !expired.is_empty() {
-            journal.write_notes(own, notes).await?;
+        if state.notes != journal.state.notes || !expired.is_empty() {
+            journal.write(own, state).await?;
         }
         drop(journal);
         let result = delete_mirrors(own, &expired).await;
@@ -252,12 +252,11 @@ impl<'a, H: LinkHost> MirrorUpkeep<'a, H> {
         let own = self.host.own_cluster();
         let mut journal = self.journal.lock(own).await;
         let mut state = journal.state.clone();
-        let mut notes = journal.notes.clone();
-        forget_records(&mut state, &mut notes.absent, &mirrors);
-        journal.write_with(own, state, notes).await?;
+        forget_records(&mut state, &mirrors);
+        journal.write(own, state).await?;
         self.stored_cut = journal.state.cut.clone();
         self.reporter.report_journal(&journal);
-        self.tracker.borrow_mut().leave_out(&journal.notes.absent);
+        self.tracker.borrow_mut().leave_out(&journal.state.notes.absent);
         drop(journal);
         let result = set_each_aside(own, &mirrors).await;
         for (name, id) in mirrors {

@@ -49,11 +49,3 @@ pub(crate) use progress::GroupProgress;
 pub use runtime::GroupCoordinator;
 pub(crate) use runtime::groups_of_fetch;
 pub(crate) use unsynced_offsets::{EpochEnd, PartitionEpoch};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::GroupCoordinator as Coordinator;
-#[doc(hidden)]
-pub use self::GroupCoordinatorConfig as CoordinatorConfig;
-#[doc(hidden)]
-pub use self::TopicCatalog as Topics;

@@ -101,7 +101,7 @@ impl TransactionCoordinator {
                     true => "all other ids are in use",
                     false => "transactional.id.expiration.ms is set, so no id is forgotten sooner",
                 };
-                tracing::warn!(target: super::partition::LOG_TARGET, transactional_id = %&**id, reason, "refused a new transactional id for lack of memory: raise klamm.memory.bytes");
+                tracing::warn!(transactional_id = %&**id, reason, "refused a new transactional id for lack of memory: raise klamm.memory.bytes");
                 Err(ErrorCode::POLICY_VIOLATION)
             }
         }

@@ -34,9 +34,6 @@ use crate::deadlines::earliest;
 use additions::HeldAdditions;
 pub(super) use additions::PartitionAddition;
 
-/// The name by which users set the level of this file's log lines.
-pub(super) const LOG_TARGET: &str = "klamm_broker::coordinator::transaction::shard";
-
 /// The first version of EndTxn that uses level 2 of `transaction.version`.
 const END_TXN_BUMPS_SINCE: i16 = 5;
 
@@ -150,7 +147,7 @@ impl TransactionPartition {
         let record = records::record(now.unix_ms, id, Some(&changed.to_record()));
         let record = record.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         if !record.fits(self.config.batch_bytes_max) {
-            tracing::warn!(target: LOG_TARGET, transactional_id = %&**id, bytes = record.size(), "too large to be stored");
+            tracing::warn!(transactional_id = %&**id, bytes = record.size(), "too large to be stored");
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         self.outbox.record(record);
@@ -366,7 +363,7 @@ impl TransactionPartition {
             transaction.complete(now.unix_ms);
             // The record is smaller than the one before, but the limit for batches may have been lowered.
             if let Err(code) = self.store(id, transaction, now) {
-                tracing::error!(target: LOG_TARGET, transactional_id = %&**id, ?code, "the end of a transaction could not be stored");
+                tracing::error!(transactional_id = %&**id, ?code, "the end of a transaction could not be stored");
             }
             self.release_additions(now, id);
         }
@@ -500,7 +497,7 @@ impl TransactionPartition {
             .filter(|(_, t)| t.is_timed_out(now.unix_ms));
         let late: Vec<(Str, Transaction)> = late.map(|(id, t)| (id.clone(), t.clone())).collect();
         for (id, transaction) in late {
-            tracing::info!(target: LOG_TARGET, transactional_id = %&*id, "a transaction took too long and is aborted");
+            tracing::info!(transactional_id = %&*id, "a transaction took too long and is aborted");
             // This can only fail if the record is too large. But then the transaction was never stored.
             let _ = self.fence(now, &id, transaction, &mut NoProducerIds);
         }
@@ -580,7 +577,7 @@ impl CoordinatorPartition for TransactionPartition {
                     }
                     // Kafka never writes its states Dead and PrepareEpochFence to the log.
                     None => {
-                        tracing::warn!(target: LOG_TARGET, transactional_id = %&*id, offset, "the log has a transaction in an unknown state")
+                        tracing::warn!(transactional_id = %&*id, offset, "the log has a transaction in an unknown state")
                     }
                 },
             }

@@ -20,9 +20,6 @@ use crate::replica::log_state::ReplicaLogState;
 use crate::replica::maintenance::ShutdownPhase;
 use crate::replica::partition::name;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::replica::repair";
-
 /// The pause after a copy for which the disk had no space.
 const NO_SPACE_MS: u64 = 60_000;
 /// If recovery rejects a log again after this many rounds that repaired nothing, the whole log is copied.
@@ -151,7 +148,7 @@ impl Replicas {
                 if old_start == OldStartAction::Wait {
                     return self.end_step(cx, key, true);
                 }
-                tracing::info!(target: LOG_TARGET, partition = %name(&repair.name.0, key), "the leader's whole log is copied");
+                tracing::info!(partition = %name(&repair.name.0, key), "the leader's whole log is copied");
                 let first_epoch = batches.first().map(|first| first.header().leader_epoch);
                 let own_prefix = own_prefix.filter(|own| own.end == start && first_epoch == Some(own.epoch));
                 let copy_start = own_prefix.map_or(start, |own| own.start);
@@ -308,8 +305,7 @@ impl Replicas {
                 return self.end_step(cx, key, true);
             }
             (Ok(RepairResult::NoSpace), _) => {
-                tracing::error!(target: LOG_TARGET,
-                    partition = %name(&repair.name.0, key),
+                tracing::error!(partition = %name(&repair.name.0, key),
                     "the repair needs room for a second copy of the log: free some space, or move the replica to another broker"
                 );
                 repair.pause_ms = cx.now.elapsed_ms + NO_SPACE_MS;
@@ -348,8 +344,7 @@ impl Replicas {
                 *step = NextRepairStep::Inspect;
                 let is_alone = state_of(cx, key).is_some_and(|state| state.isr == [cx.broker()]);
                 if is_alone && !std::mem::replace(&mut repair.is_stuck, true) {
-                    tracing::error!(target: LOG_TARGET,
-                        partition = %name(&repair.name.0, key),
+                    tracing::error!(partition = %name(&repair.name.0, key),
                         "no replica that runs has the damaged records: start the others. If none has them, restore the log's \
                          directory from a copy, or set unclean.leader.election.enable=true on the topic and lose what they lack"
                     );

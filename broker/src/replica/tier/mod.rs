@@ -133,7 +133,9 @@ struct NoBucket;
 
 impl NoBucket {
     fn error<T>() -> Result<T, TierError> {
-        Err(TierError("this broker has no klamm.storage.url".to_owned()))
+        Err(TierError::Other(
+            "this broker has no klamm.storage.url".to_owned(),
+        ))
     }
 }
 

@@ -242,7 +242,7 @@ impl BucketOwnership {
     /// Ends a job. Returns its result.
     fn end<T>(&mut self, cx: &Context, result: Result<T, TierError>) -> Option<T> {
         (self.step, self.due_ms) = (OwnershipCheckStep::Idle, cx.now.elapsed_ms + READ_MS);
-        let failure = result.as_ref().err().map(|error| error.0.clone());
+        let failure = result.as_ref().err().map(|error| error.to_string());
         if let (None, Some(reason)) = (&self.failure, &failure) {
             tracing::warn!(reason, "cannot check which cluster owns the bucket");
         }

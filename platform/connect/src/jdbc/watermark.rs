@@ -13,9 +13,6 @@ use tokio::time::Instant;
 
 use super::criteria::TableOffset;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::jdbc::horizon";
-
 /// The first pause while writers are waited for. It grows with the time that they have taken.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
@@ -71,7 +68,7 @@ impl Watermark {
         });
         let waited = now - pending.since;
         if waited >= WARN_AFTER && !std::mem::replace(&mut pending.is_logged, true) {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 topic,
                 "new rows wait for open transactions that write to the table: {:?} {hint}",
                 Vec::from_iter(pending.writers.iter().take(100))

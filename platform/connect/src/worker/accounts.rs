@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::counts::{ErrorTotals, TaskCounts, UnsavedCounts};
 use super::data_warnings::workers;
-use super::shared::{LOG_TARGET, WorkerShared};
+use super::shared::WorkerShared;
 use super::state::WorkUnit;
 use super::task::TaskContext;
 
@@ -33,7 +33,6 @@ const RESET: Reason = Reason::lost("reset", "auto.offset.reset=latest has skippe
 
 /// The account of one task of a connector.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TaskAccount {
     /// The connector's name.
     pub connector: String,
@@ -193,7 +192,7 @@ impl TaskContext {
         let record = vec![(unit.account_key(), Some(json!(sum)))];
         let topic = &self.shared.options.statuses.name;
         if let Err(error) = self.shared.write_and_read_back(topic, record).await {
-            tracing::warn!(target: LOG_TARGET, "the counts of {unit:?} cannot be saved at present: {error}");
+            tracing::warn!("the counts of {unit:?} cannot be saved at present: {error}");
             return false;
         }
         if let Some(own) = lock(&self.shared.unsaved_counts).get_mut(&unit) {

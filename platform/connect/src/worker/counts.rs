@@ -7,7 +7,6 @@ use tokio::sync::Notify;
 /// What Kafka Connect's `task-error-metrics` count beside the skipped records (KIP-298).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ErrorTotals {
     /// Records that have stopped the task.
     pub fatal: u64,

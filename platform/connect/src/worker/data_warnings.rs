@@ -19,7 +19,6 @@ static WORKERS: Mutex<Vec<Weak<WorkerShared>>> = Mutex::new(Vec::new());
 
 /// How the data that a connector has written differs from its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum DataWarning {
     /// Records have Debezium's placeholder in place of a large value.
     Placeholder,

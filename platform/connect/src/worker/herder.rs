@@ -24,9 +24,6 @@ use crate::login::{self, Login};
 use crate::plugins::Plugins;
 use crate::settings::RawConfig;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::worker::herd";
-
 /// The time that a unit has to stop gracefully before it is aborted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -318,7 +315,7 @@ async fn plan(
                 again_after
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, connector = name, "the connector cannot work: {error}");
+                tracing::warn!(connector = name, "the connector cannot work: {error}");
                 if shared
                     .state()
                     .connector(name)
@@ -398,7 +395,7 @@ async fn write_task_configs(shared: &Arc<WorkerShared>, name: &str, tasks: &[Raw
         .write_and_read_back(&shared.options.settings.name, records)
         .await
     {
-        tracing::warn!(target: LOG_TARGET,
+        tracing::warn!(
             connector = name,
             "its tasks cannot be agreed on at present: {error}"
         );
@@ -432,7 +429,7 @@ async fn run_membership(
             shared.group_denial.send_replace(denial.map(ToString::to_string));
             match joined {
                 Ok(list) => {
-                    tracing::info!(target: LOG_TARGET,
+                    tracing::info!(
                         workers = list.join(", "),
                         "connectors and tasks are assigned to these workers"
                     );
@@ -446,7 +443,7 @@ async fn run_membership(
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, "the workers' group cannot be joined at present: {error}");
+                    tracing::warn!("the workers' group cannot be joined at present: {error}");
                     sleep(Duration::from_secs(1)).await;
                 }
             }

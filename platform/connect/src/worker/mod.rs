@@ -203,9 +203,3 @@ async fn follow(
         }
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::InternalTopic as LedgerTopic;
-#[doc(hidden)]
-pub use self::RestError as Failure;

@@ -23,9 +23,6 @@ use crate::ConnectError;
 use crate::connector::SourceOffsets;
 use crate::settings::RawConfig;
 
-/// The name by which users set the level of the log lines about shared state.
-pub(super) const LOG_TARGET: &str = "klamm_connect::worker::agreement";
-
 /// How long a request waits until its write was read back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -121,7 +118,7 @@ impl WorkerShared {
             .write_and_read_back(&self.options.statuses.name, record)
             .await
         {
-            tracing::warn!(target: LOG_TARGET, "that {connector} uses {topic} cannot be told at present: {error}");
+            tracing::warn!("that {connector} uses {topic} cannot be told at present: {error}");
         }
     }
 

@@ -419,20 +419,6 @@ fn properties(value: &Json) -> Option<RawConfig> {
     )
 }
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::ClusterState as State;
-#[doc(hidden)]
-pub use self::RestartRequest as Restart;
-#[doc(hidden)]
-pub use self::TargetState as Target;
-#[doc(hidden)]
-pub use self::UnitAssignment as Duty;
-#[doc(hidden)]
-pub use self::UnitStatus as Status;
-#[doc(hidden)]
-pub use self::WorkUnit as Unit;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::shared::{LOG_TARGET, WorkerShared};
+use super::shared::WorkerShared;
 use super::state::{UnitStatus, WorkUnit};
 use crate::ConnectError;
 
@@ -39,7 +39,7 @@ impl WorkerShared {
         }
         let statuses = Statuses::from([(unit.clone(), status)]);
         if let Err(error) = self.write_statuses(statuses).await {
-            tracing::warn!(target: LOG_TARGET, "the state of {unit:?} cannot be told at present: {error}");
+            tracing::warn!("the state of {unit:?} cannot be told at present: {error}");
         }
     }
 
@@ -66,7 +66,7 @@ impl WorkerShared {
             }
             sleep(REPAIR_DELAY).await;
             if let Err(error) = self.write_statuses(self.overwritten_statuses()).await {
-                tracing::warn!(target: LOG_TARGET, "outdated statuses cannot be replaced at present: {error}");
+                tracing::warn!("outdated statuses cannot be replaced at present: {error}");
                 sleep(REPAIR_BACKOFF).await;
             }
         }

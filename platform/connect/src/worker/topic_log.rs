@@ -9,9 +9,6 @@ use klamm_client::{Admin, Cluster, Consumer, Error};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::worker::ledger";
-
 /// One of Connect's internal topics: for configs, offsets or statuses.
 #[derive(Clone, Debug)]
 pub struct InternalTopic {
@@ -57,7 +54,7 @@ impl TopicLog {
                     message: Some("it is a mirror, as in a standby: connectors begin here after the switch or a failover".to_owned()),
                 });
             } else if let Err(error) = admin.keep_state(&topic.name, CleanupPolicy::Compact).await {
-                tracing::error!(target: LOG_TARGET, "topic {} needs cleanup.policy=compact: {error}", topic.name);
+                tracing::error!("topic {} needs cleanup.policy=compact: {error}", topic.name);
             }
             let partitions = admin.topic(&topic.name).await?.partitions;
             topic_partitions.extend(

@@ -18,7 +18,3 @@ pub use read::read;
 pub use schemaless::read_schemaless;
 pub use tree::Json;
 pub use write::{show, write, write_string};
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::DecimalFormat as Decimals;

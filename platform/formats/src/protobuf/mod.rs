@@ -32,12 +32,6 @@ pub use numbers::with_exponents;
 pub use to_model::MessageShape;
 pub use values::single_value as single;
 
-// Names in released versions.
-#[doc(hidden)]
-pub use self::MessageCodec as Messages;
-#[doc(hidden)]
-pub use self::MessageShape as Shape;
-
 /// The name of the file itself during compilation; no other file imports it.
 const NAME: &str = "__registered.proto";
 

@@ -234,7 +234,3 @@ fn not_known(rows: FieldRows, name: &str, path: &str) -> String {
         _ => format!("{path}{NOT_KNOWN}"),
     }
 }
-
-// Names in released versions.
-#[doc(hidden)]
-pub use self::FieldFindings as Findings;

@@ -28,8 +28,6 @@ use crate::plan::{
 use crate::secrets::SecretGenerator;
 use crate::{connect, connectors, health, http_ports, login, topics};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_operator::shell::inside";
 
 /// The number of SCRAM-SHA-512 on the wire.
 const SCRAM_SHA_512: i8 = 2;
@@ -68,7 +66,7 @@ impl ClusterClient {
             match self.query_brokers(observed, &bootstrap).await {
                 Ok((reported, behind)) => (observed.inside, context.behind) = (Some(reported), behind),
                 Err(problem) => {
-                    tracing::info!(target: LOG_TARGET, "operator: {}/{}: {problem}", self.namespace, self.cluster)
+                    tracing::info!("operator: {}/{}: {problem}", self.namespace, self.cluster)
                 }
             }
         }
@@ -85,8 +83,7 @@ impl ClusterClient {
             match self.query_connectors(observed, home).await {
                 Ok(connectors) => observed.connectors = Some(connectors),
                 Err(problem) => {
-                    tracing::info!(target: LOG_TARGET,
-                        "operator: Connect of {}/{}: {problem}",
+                    tracing::info!("operator: Connect of {}/{}: {problem}",
                         self.namespace,
                         self.cluster
                     );

@@ -12,8 +12,6 @@ use crate::object::{Kind, Labels, MANAGED_BY, OPERATOR, Object, ObjectId};
 use crate::plan::{ObservedState, Step};
 use crate::racks::RACK;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_operator::shell::hands";
 
 /// A client of the Kubernetes API server.
 pub struct KubeClient {
@@ -91,7 +89,7 @@ impl KubeClient {
                 Ok(found) => {
                     _ = events.insert(id.clone(), Vec::from_iter(found.iter().map(|event| json!(event))))
                 }
-                Err(error) => tracing::warn!(target: LOG_TARGET, "operator: the events of {id}: {error}"),
+                Err(error) => tracing::warn!("operator: the events of {id}: {error}"),
             }
         }
         events
@@ -185,7 +183,7 @@ impl KubeClient {
         if !has_code(&done, 409)
             && let Err(error) = done
         {
-            tracing::warn!(target: LOG_TARGET, "operator: {owner_id}: no event is recorded: {error}");
+            tracing::warn!("operator: {owner_id}: no event is recorded: {error}");
         }
     }
 

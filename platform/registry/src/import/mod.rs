@@ -25,7 +25,6 @@ pub type CopiedVersions = BTreeMap<String, BTreeMap<i32, i32>>;
 
 /// The result of an import.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ImportReport {
     /// A line for each thing that does not arrive.
     pub missing: Vec<String>,

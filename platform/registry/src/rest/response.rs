@@ -8,9 +8,6 @@ use serde_json::{Map, Value, json};
 use crate::error::RegistryError;
 use crate::model::{SchemaContent, SchemaType, Version};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_registry::rest::answer";
-
 /// Media types for responses, in the order of preference.
 pub const MEDIA_TYPES: [&str; 3] = [
     "application/vnd.schemaregistry.v1+json",
@@ -67,7 +64,7 @@ impl IntoResponse for RegistryError {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         if status.is_server_error() {
-            tracing::warn!(target: LOG_TARGET, "schema registry: {self}");
+            tracing::warn!("schema registry: {self}");
         }
         let body = json!({ "error_code": self.code(), "message": self.to_string() });
         (status, [(header::CONTENT_TYPE, MEDIA_TYPES[0])], body.to_string()).into_response()

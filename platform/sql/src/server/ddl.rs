@@ -26,9 +26,6 @@ use crate::metastore::{CommandFacts, Metastore, PersistentQuery, StatementEffect
 use crate::plan::{self, TopicSpec, WithProperties};
 use crate::settings::Settings;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_sql::server::changes";
-
 /// The properties of an existing topic.
 #[derive(Clone, Copy, Default)]
 struct TopicProperties {
@@ -291,7 +288,7 @@ impl Server {
         }
         let started = applied.started.as_ref();
         if let Some(message) = started.and_then(|id| self.full_metastore().0.loop_warning(id)) {
-            tracing::warn!(target: LOG_TARGET, "{message}");
+            tracing::warn!("{message}");
             warnings.push(json!({ "message": message }));
         }
         self.clean(&admin, &applied).await?;
@@ -325,11 +322,11 @@ impl Server {
             for id in &applied.terminated {
                 // If another node is still ending the query, the group remains, and its offsets expire.
                 if let Err(error) = admin.delete_group(&group_id(id)).await {
-                    tracing::debug!(target: LOG_TARGET, "{error}");
+                    tracing::debug!("{error}");
                 }
             }
             if let Err(failure) = delete_topics(admin, &gone).await {
-                tracing::warn!(target: LOG_TARGET, "{failure}");
+                tracing::warn!("{failure}");
             }
         }
         if let Some(source) = &applied.delete_topic {

@@ -37,9 +37,6 @@ use crate::lookup::{KeySpan, stored_key};
 use crate::plan::{PlanNode, SourceNode};
 use crate::value::{Row, decode_row, encode_row};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_sql::server::tables";
-
 /// The maximum number of materialized tables on a node. Beyond it, the least recently used one is dropped.
 const TABLES_MAX: usize = 100;
 
@@ -187,7 +184,7 @@ async fn run(
     let ended = ended.await;
     waiting.close();
     if let Err(failure) = ended {
-        tracing::debug!(target: LOG_TARGET, "the copy of table {} has ended: {failure}", source.name);
+        tracing::debug!("the copy of table {} has ended: {failure}", source.name);
         for request in taken
             .drain(..)
             .chain(std::iter::from_fn(|| waiting.try_recv().ok()))

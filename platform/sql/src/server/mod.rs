@@ -74,7 +74,6 @@ pub fn query_progress(query: &str) -> QueryProgress {
 
 /// The account of one task of a persistent query. Only the sum over all tasks of the query has a meaning.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TaskAccount {
     /// The query's id.
     pub query: String,

@@ -23,9 +23,6 @@ use super::layout;
 use crate::catalog::{DataSource, PROCESSING_LOG_TOPIC};
 use crate::engine::{InputRecord, RecordError, RecordErrorKind, hint};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_sql::server::faults";
-
 /// The name of the stream.
 pub const LOG_STREAM: &str = "KSQL_PROCESSING_LOG";
 
@@ -109,7 +106,7 @@ impl ErrorCounts {
         if let Some(hint) = source.and_then(|source| hint(record_error.reason, source, record)) {
             message = format!("{message}; {hint:.300}");
         }
-        tracing::debug!(target: LOG_TARGET, "query {query}: {message}");
+        tracing::debug!("query {query}: {message}");
         if counted.count == 0 {
             counted.sample.clone_from(&message);
         }
@@ -239,7 +236,7 @@ impl ProcessingLog {
         }
         let is_stuck = self.entries.send_timeout(entry, ENQUEUE_TIMEOUT).await.is_err();
         if !self.is_stuck.swap(is_stuck, Ordering::Relaxed) && is_stuck {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 "the processing log does not keep up with the faults of queries, and leaves some out"
             );
         }
@@ -253,7 +250,7 @@ async fn write_all(options: Options, mut waiting: mpsc::Receiver<String>) {
         if Instant::now() >= not_before
             && let Err(failure) = write_some(&options, &mut producer, entries).await
         {
-            tracing::warn!(target: LOG_TARGET, "the processing log cannot be written: {failure}");
+            tracing::warn!("the processing log cannot be written: {failure}");
             (producer, not_before) = (None, Instant::now() + BACKOFF);
         }
     }

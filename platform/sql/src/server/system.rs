@@ -8,9 +8,6 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::thread_pool;
 use crate::language::STACK_BYTES;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_sql::server::surroundings";
-
 /// Runs code that parses or plans statements on a thread with enough stack for the deepest expressions. Meanwhile
 /// another thread takes over this thread's tokio tasks, because in a broker's process they serve all clients.
 ///
@@ -46,7 +43,7 @@ pub fn spawn_thread<F: Future<Output = ()>>(
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let work = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(work()),
-        Err(error) => tracing::error!(target: LOG_TARGET, "a query cannot start: {error}"),
+        Err(error) => tracing::error!("a query cannot start: {error}"),
     };
     std::thread::Builder::new()
         .name(name.to_owned())

@@ -7,7 +7,6 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::backup::{self, BackupRequest, BackupResponse};
 use klamm_protocol::messages::produce::ProduceResponse;
 use klamm_protocol::record::{BatchBuilder, Compression};
-use klamm_storage::tier::is_not_owner_error;
 
 use super::objects::{Losses, check_synced};
 use crate::backup::ask;
@@ -105,6 +104,11 @@ pub(super) async fn sync(
         let most_ms = if client.is_calm() { 0 } else { 2_000 };
         client.pause(0, most_ms).await;
     }
+}
+
+/// The refusal reaches a client only as text.
+fn is_not_owner_error(refusal: &str) -> bool {
+    refusal.contains("in the bucket, so nothing is uploaded or deleted")
 }
 
 /// Whether a refusal says that another cluster owns the prefix, or names a broker that says so.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use klamm_client::{Call, Metadata};
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::{Str, standby};
-use klamm_standby::{ClusterAccess, ExpectedSource, Journal, LinkError, LinkJournal, LinkState};
+use klamm_standby::{ClusterAccess, ExpectedSource, LinkError, LinkJournal};
 
 use super::auditor::check_succession;
 use crate::clients::Client;
@@ -59,14 +59,7 @@ pub(super) struct SiteState {
 
 impl SiteState {
     pub fn last_journal(&self) -> LinkJournal {
-        let empty = || {
-            Journal {
-                end: 0,
-                state: LinkState::default(),
-            }
-            .into()
-        };
-        self.journal.clone().unwrap_or_else(empty)
+        self.journal.clone().unwrap_or_default()
     }
 
     /// Its generation, while a drill runs.

@@ -28,7 +28,7 @@ pub(super) fn check_succession(
     if is_same_drill && new != old {
         return Err("the cut has changed during a drill".to_owned());
     }
-    let is_copied_again = (after.notes.absent.get(SCRATCH)).is_some_and(|topic| topic.is_copied_again);
+    let is_copied_again = (after.state.notes.absent.get(SCRATCH)).is_some_and(|topic| topic.is_copied_again);
     if has_shrunk(old, new, SCRATCH) && !is_copied_again {
         return Err("a topic has lost its records in the cut, and a failover would not say so".to_owned());
     }

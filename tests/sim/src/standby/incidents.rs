@@ -70,7 +70,7 @@ impl StandbyRun<'_> {
             self.until("the drill does not begin", is_decided)?;
             // The link refuses a drill until then.
             self.until("a topic that is copied again does not return", |both| {
-                !(both.journal(standby).notes.absent.values()).any(|topic| topic.is_copied_again)
+                !(both.journal(standby).state.notes.absent.values()).any(|topic| topic.is_copied_again)
             })?;
         }
         if self.draw(0, 3) == 0 {
@@ -113,7 +113,7 @@ impl StandbyRun<'_> {
             let journal = both.journal(standby);
             let cut = journal.state.cut.as_ref();
             cut.is_some_and(|cut| cut.at_ms > since_ms && cut.topics.contains_key(SCRATCH))
-                && journal.notes.absent.contains_key(SCRATCH) == is_absent
+                && journal.state.notes.absent.contains_key(SCRATCH) == is_absent
         };
         match is_absent {
             true => self.until("one mirror stops all cuts", is_reached),
@@ -193,7 +193,7 @@ impl StandbyRun<'_> {
         self.run.end_faults();
         let snapshots = Vec::from_iter(self.run.hosts[hosts.clone()].iter_mut().map(Backup::take));
         self.await_new_cut(standby)?;
-        let snapshot_mark = self.journal(standby).notes.reserved_mark;
+        let snapshot_mark = self.journal(standby).state.notes.reserved_mark;
         let find_quota = async |access: &SimAccess| {
             has_quota(access)
                 .await?
@@ -205,7 +205,7 @@ impl StandbyRun<'_> {
         })?;
         self.run_command(standby, "see the quota", find_quota)?;
         self.until("the link sets no mark", |both| {
-            both.journal(standby).notes.mark > Some(snapshot_mark)
+            both.journal(standby).state.notes.mark > Some(snapshot_mark)
         })?;
 
         self.run.end_faults();

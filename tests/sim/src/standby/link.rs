@@ -9,8 +9,8 @@ use std::task::Poll;
 
 use klamm_protocol::Str;
 use klamm_standby::{
-    ClusterAccess, ExpectedSource, Journal, LinkContext, LinkError, LinkHost, LinkJournal, LinkNotes,
-    LinkPhase, LinkRunner, LinkState, RecordCopy, TaskMutex, set_peer, set_role,
+    ClusterAccess, ExpectedSource, LinkContext, LinkError, LinkHost, LinkJournal, LinkPhase, LinkRunner,
+    LinkState, RecordCopy, TaskMutex, set_peer, set_role,
 };
 
 use super::access::{SimAccess, Sites};
@@ -53,8 +53,8 @@ pub(super) async fn create(client: Client, sites: Rc<RefCell<Sites>>) {
             is_peer_klamm: true,
             ..LinkState::default()
         };
-        let end = Journal::current_end(&standby).await?;
-        LinkJournal::begin(&standby, end, state, LinkNotes::default()).await?;
+        let end = LinkJournal::current_end(&standby).await?;
+        LinkJournal::begin(&standby, end, state).await?;
         set_role(&standby, true, 0, Some("link")).await
     };
     while let Err(error) = attempt().await {

@@ -15,7 +15,7 @@ use klamm_link::security::WITHHELD;
 use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::CredentialsReport;
 use klamm_standby::{
-    ASSUMED, CONFIRMED, ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkNotes, LinkPhase, LinkState,
+    ASSUMED, CONFIRMED, ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkPhase, LinkState,
     RECEIPTS_TOPIC, SourceError, TopicSelection, backup_step, broker_without_regex, check_partitions,
     cluster_role, is_copied, keep_generations, older_broker, remove_link_settings, set_link, set_peer,
     set_role,
@@ -177,7 +177,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     let keeps_list = role.has_link && arguments.excluded_topics.is_empty() && !arguments.all_topics;
     let excluded_topics = match &journal {
-        Some(journal) if keeps_list => journal.notes.excluded_topics.clone(),
+        Some(journal) if keeps_list => journal.state.notes.excluded_topics.clone(),
         _ => arguments.excluded_topics,
     };
     let selection =
@@ -303,7 +303,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         set_peer(&peer, &own.cluster_id).await?;
     }
     set_peer(own, &peer.cluster_id).await?;
-    let state = LinkState {
+    let mut state = LinkState {
         cluster_id: own.cluster_id.clone(),
         peer_id: peer.cluster_id.clone(),
         is_peer_klamm,
@@ -311,9 +311,8 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         peer_generation: peer_role.generation,
         ..LinkState::default()
     };
-    let mut notes = LinkNotes::default();
-    notes.excluded_topics.clone_from(&definition.excluded_topics);
-    let journal = LinkJournal::begin(own, journal.map_or(0, |journal| journal.end), state, notes).await?;
+    state.notes.excluded_topics.clone_from(&definition.excluded_topics);
+    let journal = LinkJournal::begin(own, journal.map_or(0, |journal| journal.end), state).await?;
     set_role(own, true, journal.state.generation, Some(&definition.to_json())).await?;
     println!("this cluster is the standby of cluster {} now", peer.cluster_id);
     match is_peer_klamm {

@@ -51,7 +51,7 @@ pub async fn check_no_drill(own: &ClientAccess) -> Result<(), Failure> {
 async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -> Result<(), Failure> {
     let plan = match plan_after_drill(journal) {
         Some(plan) => plan,
-        None => plan_log_ends(own, &journal.state, &journal.notes.absent, false).await?,
+        None => plan_log_ends(own, &journal.state, &journal.state.notes.absent, false).await?,
     };
     if let Some(refusal) = drill_refusal(&plan) {
         return Err(Failure::Said(format!("no drill is possible: {refusal}")));

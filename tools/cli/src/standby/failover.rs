@@ -85,12 +85,12 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
     );
     let has_settings = |journal: &LinkJournal| {
         let of_older_link = || Some(journal.state.cut.as_ref()?.at_ms - OLDER_SETTINGS_LAG_MS);
-        journal.notes.settings_ms.or_else(of_older_link) > since_ms || journal.state.phase.is_primary()
+        journal.state.notes.settings_ms.or_else(of_older_link) > since_ms || journal.state.phase.is_primary()
     };
     wait_for(own, wait, has_settings).await?;
     await_catching_up(own, timeout.saturating_sub(began.elapsed())).await;
     let journal = standby_journal(own).await?;
-    if let Some(line) = absent_partitions(&journal.notes.absent) {
+    if let Some(line) = absent_partitions(&journal.state.notes.absent) {
         return Err(Failure::Said(format!(
             "{line}\na failover would keep all that the other partitions had when this command began"
         )));
@@ -98,7 +98,7 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
     let progress = progress_since_cut(own, &journal).await?;
     // A link of 0.4.0 says only here that it has failed to copy them.
     if let Some(problem) = (progress.problems.iter()).find(|line| line.starts_with("users, ACLs and quotas"))
-        && journal.notes.settings_ms.is_none()
+        && journal.state.notes.settings_ms.is_none()
     {
         return Err(Failure::Said(problem.clone()));
     }
@@ -156,7 +156,7 @@ async fn await_catching_up(own: &ClientAccess, timeout: Duration) {
     let began = Instant::now();
     while began.elapsed() < timeout {
         if let Ok(Some(journal)) = LinkJournal::read(own).await {
-            let absent = &journal.notes.absent;
+            let absent = &journal.state.notes.absent;
             if absent.is_empty() || absent.values().any(|topic| !topic.is_catching_up) {
                 return;
             }
@@ -247,7 +247,7 @@ async fn report_losses(
             );
             plan
         }
-        None => plan_log_ends(own, state, &journal.notes.absent, keeps_all).await?,
+        None => plan_log_ends(own, state, &journal.state.notes.absent, keeps_all).await?,
     };
     plan.leave_out_deleted(journal);
     let progress = link_progress(own).await?;
@@ -386,7 +386,7 @@ pub async fn failover(
                     failure.in_words()
                 );
                 report.show(format)?;
-                return check_no_new_copy(&journal.notes.absent, true);
+                return check_no_new_copy(&journal.state.notes.absent, true);
             }
         };
     }
@@ -398,7 +398,7 @@ pub async fn failover(
     if !execute {
         ExecuteArgs::print_dry_run_note("changed");
     }
-    check_no_new_copy(&journal.notes.absent, execute)
+    check_no_new_copy(&journal.state.notes.absent, execute)
 }
 
 /// Whether a switch or a failover has succeeded, or was given up.
@@ -453,7 +453,7 @@ async fn await_first_checks(own: &ClientAccess, timeout: Duration) -> Result<Lin
     // A link of 0.3.0 notes no comparison, so its first cut has to do.
     let is_older = older_broker(own).await.is_ok_and(|broker| broker.is_some());
     let has_compared = |journal: &LinkJournal| {
-        journal.state.cut.is_some() && (is_older || journal.notes.lacks_passwords.is_some())
+        journal.state.cut.is_some() && (is_older || journal.state.notes.lacks_passwords.is_some())
     };
     if has_compared(&journal) || journal.state.phase != LinkPhase::Following {
         return Ok(journal);
@@ -489,7 +489,7 @@ pub async fn switch(
                       without a login is User:ANONYMOUS";
         refusals.push(format!("nothing was switched: {reason}"));
     }
-    if let Some(line) = absent_partitions(&journal.notes.absent) {
+    if let Some(line) = absent_partitions(&journal.state.notes.absent) {
         refusals.push(format!(
             "nothing was switched: {line}\nrepair their topics, delete them, or leave them out with `klamm standby create --exclude-topic`"
         ));

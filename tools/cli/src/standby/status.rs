@@ -7,7 +7,7 @@ use klamm_link::access::ClientAccess;
 use klamm_link::mirror::progress::ProgressReader;
 use klamm_link::mirror::warnings::listed;
 use klamm_standby::{
-    CUT_SECONDS_MAX, Journal, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, cluster_role,
+    CUT_SECONDS_MAX, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, cluster_role,
     stored_role,
 };
 use serde_json::json;
@@ -62,7 +62,7 @@ pub async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
         phase: LinkPhase::Primary,
         ..LinkState::default()
     };
-    Ok(Journal { end: 0, state }.into())
+    Ok(LinkJournal { end: 0, state })
 }
 
 pub async fn link_progress(own: &ClientAccess) -> Result<Option<MirrorProgress>, Failure> {
@@ -186,7 +186,7 @@ async fn cut_problem(
     if stall.is_some() && !(seems_healthy && completes_another_cut(own, journal).await) {
         return stall;
     }
-    let lacking = journal.notes.absent.keys().filter(|_| seems_healthy).cloned();
+    let lacking = journal.state.notes.absent.keys().filter(|_| seems_healthy).cloned();
     listed("the last cut lacks partitions of these topics", lacking)
 }
 

@@ -8,7 +8,6 @@ use super::reader::Offsets;
 
 /// How the mirrors' records differ from those of their sources by the user's choice.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MirrorBounds {
     /// The records before these offsets are not copied.
     pub starts: Offsets,

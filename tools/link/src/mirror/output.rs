@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Filters of the log and searches in it know the link by this name, from released versions.
-const LOG_TARGET: &str = "klamm_cli::mirror::output";
-
 static IS_IN_BROKER: AtomicBool = AtomicBool::new(false);
 
 /// Sends all later messages to the broker's log.
@@ -15,21 +12,20 @@ pub fn use_broker_log() {
 
 pub fn inform(line: &str) {
     match IS_IN_BROKER.load(Ordering::Relaxed) {
-        true => tracing::info!(target: LOG_TARGET, "standby: {line}"),
+        true => tracing::info!("standby: {line}"),
         false => eprintln!("klamm: {line}"),
     }
 }
 
 pub fn warn(line: &str) {
     match IS_IN_BROKER.load(Ordering::Relaxed) {
-        true => tracing::warn!(target: LOG_TARGET, "standby: {line}"),
+        true => tracing::warn!("standby: {line}"),
         false => eprintln!("klamm: {line}"),
     }
 }
 
 /// Problems that were printed and still exist.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct PrintedProblems(pub BTreeSet<String>);
 
 impl PrintedProblems {

@@ -17,7 +17,6 @@ pub const CHANGES_AT_ONCE: usize = 100;
 
 /// One limit of one entity.
 #[derive(Clone, PartialEq)]
-#[non_exhaustive]
 pub struct QuotaEntry {
     entity: Vec<EntityData>,
     op: OpData,

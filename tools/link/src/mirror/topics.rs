@@ -64,7 +64,6 @@ pub struct Topics {
 
 /// What keeps the mirrors from being like their sources.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct TopicFindings {
     /// Why each of these topics is not mirrored.
     pub missing: BTreeMap<Str, String>,
@@ -85,7 +84,6 @@ pub struct TopicFindings {
 }
 
 /// A mirror whose source has given its name to another topic.
-#[non_exhaustive]
 pub struct ReplacedMirror {
     pub id: Uuid,
     /// The id of that other topic.

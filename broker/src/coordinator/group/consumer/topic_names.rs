@@ -11,9 +11,6 @@ use klamm_protocol::Str;
 use crate::limits::SMALL_GROUP_BYTES;
 use crate::state_memory::{StateCharge, StateMeter};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_broker::coordinator::group::consumer::names";
-
 /// Approximate memory of a name in [`TopicNames`] and in [`SubscribedTopicIndex`], apart from its text.
 const NAME_BYTES: usize = 24;
 
@@ -216,7 +213,7 @@ impl MemoryAccount {
         match fits {
             true => self.release(),
             false => {
-                tracing::warn!(target: LOG_TARGET, %group, "a larger assignment waits for memory: raise klamm.group.memory.bytes or the memory limit")
+                tracing::warn!(%group, "a larger assignment waits for memory: raise klamm.group.memory.bytes or the memory limit")
             }
         }
         fits

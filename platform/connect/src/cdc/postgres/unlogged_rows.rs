@@ -11,9 +11,6 @@ use crate::cdc::signal::{IncrementalProgress, TableSnapshot};
 use crate::jdbc::TableId;
 use crate::postgres::Connection;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::cdc::postgres::start";
-
 /// Queues a snapshot of each table whose rows have not all come from the log since `before`. `strays` are the misnamed
 /// changes that the catalog shows by now.
 pub async fn queue_snapshots(
@@ -96,18 +93,18 @@ pub async fn queue_snapshots(
         let passes_filters =
             options.common.has_snapshot || !is_added_by_user || replaces || missed_lsn.is_some();
         if replaces && options.common.naming.skips("t") {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 "the table {name} was replaced. Rows that only the earlier one had stay in the topic; with \
                  skipped.operations=none, a truncate event removes them"
             );
         }
         if !passes_filters || !options.common.snapshots_all_rows(table) {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
                 "the table {name} is new to its topic, and the settings for snapshots leave its rows out"
             );
             continue;
         }
-        tracing::info!(target: LOG_TARGET, "the table {name} is new to its topic, and gets a snapshot");
+        tracing::info!("the table {name} is new to its topic, and gets a snapshot");
         let is_first = (lacks_first_changes || options.manages(current))
             && !replaces
             && before.has_unused_topic(*id, &name)
@@ -179,7 +176,7 @@ async fn snapshot_altered_table(
     let may_copy = options.common.has_snapshot && options.common.snapshots_all_rows(table);
     if may_copy && !options.common.hides_by_name() && server::has_key(connection, id).await? {
         let name = table.plain();
-        tracing::info!(target: LOG_TARGET, "a migration has changed the old rows of {name}, which gets a snapshot");
+        tracing::info!("a migration has changed the old rows of {name}, which gets a snapshot");
         progress.require_snapshot(table, false);
     }
     Ok(())
@@ -201,14 +198,14 @@ async fn snapshot_attached_partition(
     };
     let name = table.plain();
     if options.common.has_snapshot && options.common.snapshots_all_rows(table) {
-        tracing::info!(target: LOG_TARGET, "a partition was attached to {name}, and gets a snapshot: {condition}");
+        tracing::info!("a partition was attached to {name}, and gets a snapshot: {condition}");
         progress.tables.push_back(TableSnapshot {
             filter: Some(condition),
             is_mandatory: was_standalone,
             ..TableSnapshot::of(table)
         });
     } else {
-        tracing::warn!(target: LOG_TARGET,
+        tracing::warn!(
             "a partition was attached to {name}, and the settings for snapshots leave its rows out"
         );
     }

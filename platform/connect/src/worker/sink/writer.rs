@@ -20,8 +20,6 @@ use crate::data::{Record, round_big_numbers};
 use crate::worker::batches::{OffsetCommit, announcement};
 use crate::worker::recovery::{NextWrite, WriteKind, WriteRetries};
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::worker::sink";
 
 /// How the write of a slice has ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -297,7 +295,7 @@ impl<S: Sink> WriteTarget for SinkWriter<'_, '_, S> {
                 }
             };
             let pause = pause.min(self.runner.retry_policy.pause_max);
-            tracing::warn!(target: LOG_TARGET, "{} records wait, and are written again in {pause:?}: {error}", part.len());
+            tracing::warn!("{} records wait, and are written again in {pause:?}: {error}", part.len());
             context.count_errors(|errors| errors.retries += 1);
             sleep(pause).await;
         }

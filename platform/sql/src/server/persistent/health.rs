@@ -78,7 +78,6 @@ pub struct TaskHealth {
 
 /// How far a node's tasks of a persistent query have come, and what is in their way.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct QueryProgress {
     /// The event time up to which they have processed their input, in milliseconds since 1970.
     pub watermark_ms: Option<i64>,

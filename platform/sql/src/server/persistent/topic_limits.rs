@@ -18,9 +18,6 @@ use crate::server::record_limits::{
     RefusedRecord, SETTINGS, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, TIMESTAMP_TYPE, UNLIMITED_MS,
 };
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_sql::server::persistent::sizes";
-
 /// No record is refused by settings that were read longer ago than this.
 const SETTINGS_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -221,10 +218,10 @@ impl TopicSettings {
         }
         match configs.alter(topic, &changes).await {
             Ok(()) => {
-                tracing::info!(target: LOG_TARGET, "{topic} now has {needed:?}, to accept a query's records")
+                tracing::info!("{topic} now has {needed:?}, to accept a query's records")
             }
             Err(error) if error.code().is_some() && !error.retriable() => {
-                tracing::warn!(target: LOG_TARGET, "cannot set {needed:?} for {topic}: {error}");
+                tracing::warn!("cannot set {needed:?} for {topic}: {error}");
                 self.may_alter = false;
                 return Ok(());
             }
