@@ -13,7 +13,6 @@ pub mod api;
 mod audit;
 mod backup;
 mod budget;
-mod compat;
 pub mod config;
 pub mod connection;
 mod context;

@@ -1,7 +1,5 @@
 //! The lease under which a partition leader acknowledges records that its followers do not have yet
 //! (`docs/internals/decisions/leases.md`). This file has what brokers and the controller agree on.
-//!
-//! Leases travel in Kafka's messages, in ways that nodes of earlier releases ignore.
 
 use klamm_protocol::ids::BrokerId;
 
@@ -9,14 +7,13 @@ use crate::image::Broker;
 use crate::request::{BrokerHeartbeatReply, ControllerRequest};
 use crate::tick::TICK_MS;
 
-/// Brokers that return their lease for a handover name this among their features. Its highest level is the session
-/// that their leases rely on, in ticks.
+/// Each broker names this among its features. Its highest level is the session that the broker's leases rely on, in ticks.
 pub const LEASE_FEATURE: &str = "klamm.leader.lease";
 
 /// A broker sends at least this many heartbeats in the session that its leases rely on.
 pub const SESSION_HEARTBEATS: u64 = 5;
 
-/// The session that a broker's leases rely on; `None` for a broker of an earlier release.
+/// The session that a broker's leases rely on; `None` for a stored registration that names none.
 pub(crate) fn lease_session_ticks(broker: &Broker) -> Option<u64> {
     let (_, ticks) = broker.features.get(LEASE_FEATURE)?;
     u64::try_from(*ticks).ok()

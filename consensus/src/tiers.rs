@@ -17,8 +17,7 @@ use crate::image::{MetadataDelta, note};
 use crate::record::MetadataRecord;
 use crate::replay_error::ReplayError;
 
-/// A broker with a bucket registers with this feature. Its highest level is 1, as 0.5.0 takes level 0 for a broker
-/// that ignores the marker of the bucket's owner.
+/// A broker with a bucket registers with this feature.
 pub const TIER_FEATURE: &str = "klamm.tier";
 
 /// The most changes in one request and in one record.

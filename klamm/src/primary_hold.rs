@@ -169,10 +169,9 @@ fn role_changes(check: &RoleCheck, confirmed: Option<bool>, image: &MetadataImag
     }
     let mut changes =
         Vec::from_iter(confirmed.map(|value| ConfigChange::Set(CONFIRMED.into(), value.to_string().into())));
-    // A controller of 0.5.0 refuses the name, also in a removal.
     let has_assumed =
         (image.configs(&ConfigResource::Broker(None))).is_some_and(|all| all.contains_key(ASSUMED));
-    if has_assumed && (confirmed.is_some() || role == StoredRole::Confirmed) {
+    if confirmed.is_some() || (has_assumed && role == StoredRole::Confirmed) {
         changes.push(ConfigChange::Unset(ASSUMED.into()));
     }
     changes

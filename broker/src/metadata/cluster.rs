@@ -19,7 +19,7 @@ use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, HEARTBEAT_SILENCE_MS, Peer, PeerRequest, PeerResponse};
 
-/// The feature that 0.5.0 was the first release to register.
+/// Every broker since 0.5.0 registers it, and controllers refuse one of Klamm that does not.
 const LOSS_EPOCHS_FEATURE: &str = "klamm.loss.epochs";
 
 /// Whether a registration has the features of a Klamm before 0.5.0. One with only Kafka's features shows no release, and is
@@ -31,16 +31,8 @@ pub(crate) fn is_of_old_release(features: &[Feature]) -> bool {
             .all(|feature| &*feature.name != LOSS_EPOCHS_FEATURE)
 }
 
-/// Klamm's own features that every broker registers. A node of 0.5.0 falls back to older behaviour beside a broker that
-/// lacks one. The controller also reads [`REPORTS_FEATURE`].
-pub(crate) const COMMON_FEATURES: [&str; 6] = [
-    REPORTS_FEATURE,
-    LOSS_EPOCHS_FEATURE,
-    "klamm.missing.start",
-    "klamm.replica.fetch.extension",
-    "klamm.replica.idle",
-    "klamm.replica.pipeline",
-];
+/// Klamm's own features that every broker registers.
+pub(crate) const COMMON_FEATURES: [&str; 2] = [REPORTS_FEATURE, LOSS_EPOCHS_FEATURE];
 
 /// Sends requests to the active controller, and matches its responses to their waiters.
 pub(crate) struct ControllerChannel {

@@ -9,7 +9,7 @@ pub(crate) struct ReplicaLogState {
     pub replicated_end: Option<i64>,
     /// Whether the fetching replica's log ends below `Partition::expirable_end`, so that it may lack tombstones.
     pub lacks_expirable: bool,
-    /// If the log lacks its oldest segments: `Partition::lost_end`. For a compacted log, `compat` may give a later offset.
+    /// If the log lacks its oldest segments: `Partition::lost_end`.
     pub lost_end: Option<i64>,
 }
 
@@ -25,7 +25,7 @@ impl ReplicaLogState {
     /// The state of the replica that has sent this response.
     pub fn read_from(data: &PartitionData) -> ReplicaLogState {
         let Some(extension) = data.extension() else {
-            return ReplicaLogState::from_snapshot_id(data);
+            return ReplicaLogState::default();
         };
         let known = |offset: i64| (offset >= 0).then_some(offset);
         ReplicaLogState {

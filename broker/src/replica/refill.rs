@@ -252,7 +252,7 @@ impl Replicas {
         {
             tracing::warn!(
                 "this broker leads {} without the offsets {} to {}: consumers wait there until a replica that has them is in \
-                 sync and runs 0.3.0 or later. To go on without them, run `klamm topic trim {} --partition {} --before-offset {}`",
+                 sync. To go on without them, run `klamm topic trim {} --partition {} --before-offset {}`",
                 name(&partition.topic, key),
                 missing.lost_end,
                 missing.end - 1,

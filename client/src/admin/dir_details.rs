@@ -31,7 +31,7 @@ pub struct DirDetails {
 }
 
 impl Admin {
-    /// The details of a broker's log directories, by their paths. Kafka, and Klamm 0.5.0, have none.
+    /// The details of a broker's log directories, by their paths. Kafka has none.
     ///
     /// # Errors
     /// Those of `Cluster::ask`.

@@ -175,7 +175,7 @@ impl Admin {
     /// Like [`Admin::remove_voter`], even if the quorum then has no majority until other voters are back.
     ///
     /// # Errors
-    /// Those of [`Admin::remove_voter`]; `INCONSISTENT_CLUSTER_ID` from Kafka, and from Klamm 0.5.0.
+    /// Those of [`Admin::remove_voter`]; `INCONSISTENT_CLUSTER_ID` from Kafka.
     pub async fn force_voter_removal(&self, node: i32) -> Result<(), Error> {
         self.remove_voter_of(Some(FORCED_REMOVAL.into()), node).await
     }

@@ -1,7 +1,7 @@
 //! A share group as a queue: how many of its records are due, delayed, locked, blocked or dead.
 //!
 //! Only the leader of a partition knows that. It reports it in DescribeConfigs, as the read-only entries of a
-//! [`QueueResource`], much as a broker reports its log levels. Kafka and Klamm before 0.4 refuse that type of resource.
+//! [`QueueResource`], much as a broker reports its log levels. Kafka refuses that type of resource.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::ids::{BrokerId, TopicId};
 
 use crate::image::{MetadataImage, NO_LEADER};
-use crate::lease::LEASE_FEATURE;
 use crate::record::MetadataRecord;
 use crate::request::ControllerRequest;
 
@@ -102,12 +101,12 @@ impl Handovers {
             .extend(leaders.into_iter().map(|leader| (leader, index)));
     }
 
-    /// Whether a planned change may replace these leaders now, because each has returned its lease. It waits neither
-    /// for an inactive broker, nor for one of an earlier release, which returns no lease.
+    /// Whether a planned change may replace these leaders now, because each has returned its lease. It does not wait
+    /// for an inactive broker.
     pub(super) fn may_replace(&self, leaders: &BTreeSet<BrokerId>, image: &MetadataImage) -> bool {
         let brokers = leaders.iter().filter_map(|id| image.broker(*id));
         brokers
-            .filter(|broker| broker.is_active() && broker.features.contains_key(LEASE_FEATURE))
+            .filter(|broker| broker.is_active())
             .all(|broker| self.recalls.get(&broker.id) == Some(&Recall::Returned))
     }
 

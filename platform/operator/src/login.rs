@@ -20,7 +20,7 @@ use crate::secrets::{SecretGenerator, encoded, secret};
 const FOLDER: &str = "/etc/klamm/login";
 const PASSWORD: &str = "password";
 
-/// The variable that tells a broker of the password. Unlike a setting, it does no harm to a broker of an older release.
+/// The variable that tells a broker of the password.
 const PASSWORD_FILE: &str = "KLAMM_OPERATOR_PASSWORD_FILE";
 
 /// The same for the login that only reads metrics and health.

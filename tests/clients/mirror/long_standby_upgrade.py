@@ -44,7 +44,6 @@ def test_a_link_and_the_keys_of_a_sink_last_through_an_upgrade(monkeypatch, upgr
             sinks = Sinks(standby, postgres)
             as_in_manual("create", primary, other=standby)
             assert_copies(standby, primary, sinks)
-            # From here on, 0.4.0 writes its keys with a generation.
             as_in_manual("switch", primary)
             assert_copies(primary, standby, sinks)
         keys = {row[1] for row in sinks.history()}

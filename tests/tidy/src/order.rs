@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The modules from top to bottom. Each is a directory or file in `broker/src`.
-pub const ORDER: [&str; 39] = [
+pub const ORDER: [&str; 38] = [
     "server",
     "control_plane",
     "routing",
@@ -19,7 +19,6 @@ pub const ORDER: [&str; 39] = [
     "share",
     "coordinator",
     "backup",
-    "compat",
     "replica",
     "log_dirs",
     "metadata",

@@ -64,7 +64,7 @@ pub(crate) async fn show(admin: &Admin, group: &Str, format: Format) -> Result<(
     match missing.first() {
         None => Ok(()),
         Some((topic, partition)) => Err(Failure::Said(format!(
-            "{} partitions are missing, such as {topic}-{partition}\ntheir leaders are down, or are not Klamm 0.4 or later",
+            "{} partitions are missing, such as {topic}-{partition}\ntheir leaders are down, or are not Klamm",
             missing.len()
         ))),
     }

@@ -31,7 +31,7 @@ pub async fn is_klamm(cluster: &Cluster, which: &str) -> Result<bool, LinkError>
             }
             _ => {
                 return refused(format!(
-                    "broker {broker} of {which} is older than Klamm 0.3.0: upgrade it first"
+                    "broker {broker} of {which} cannot take part in a link: {code}"
                 ));
             }
         }

@@ -10,8 +10,8 @@ use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::{CredentialsReport, ReportedCredential};
 use klamm_security::acl::{Acl, Permission};
 use klamm_standby::{
-    ClusterAccess, LinkError, LinkJournal, LinkPhase, LinkState, MirrorProgress, SecurityEntries,
-    SecurityPlan, TaskMutex, backup_step, plan_security,
+    ClusterAccess, LinkError, LinkJournal, LinkPhase, LinkState, SecurityEntries, SecurityPlan, TaskMutex,
+    backup_step, plan_security,
 };
 
 use super::access::ClientAccess;
@@ -24,17 +24,8 @@ use crate::mirror::warnings::listed;
 
 /// The beginning of the warning about passwords that a primary could tell. No switch is possible meanwhile: the reversed link
 /// would replace them with older ones.
-///
-/// The text must not change. The commands of 0.3.0 know this warning by its words.
 pub const WITHHELD: &str =
     "the link's user is not in the primary's super.users, so the passwords of these users are not copied";
-
-/// Whether the link lacks passwords that the primary could tell.
-pub fn lacks_passwords(journal: &LinkJournal, progress: &MirrorProgress) -> bool {
-    // A link of 0.3.0 says so only in its warning.
-    let has_warned = || progress.warnings.iter().any(|line| line.starts_with(WITHHELD));
-    journal.state.notes.lacks_passwords.unwrap_or_else(has_warned)
-}
 
 /// The users, ACLs and quotas of a cluster.
 #[derive(Default)]
@@ -167,7 +158,12 @@ pub async fn compare_security(
     notes.knows_origins = true;
     notes.lacks_passwords = Some(is_klamm && !wanted.unreadable_users.is_empty());
     if known != (&copied, &own) || notes != journal.state.notes {
-        let state = LinkState { copied, own, notes, ..journal.state.clone() };
+        let state = LinkState {
+            copied,
+            own,
+            notes,
+            ..journal.state.clone()
+        };
         journal.write(standby, state).await?;
     }
     let kept_users = users.kept.iter().filter_map(|name| present.credentials.get(name));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use klamm_client::admin::{ConfigChange, ConfigResource};
 use klamm_client::{Admin, Cluster, Options};
 use klamm_protocol::standby::{PROBE, PROBE_RESULT};
-use klamm_standby::{ClusterAccess, LinkError, older_broker};
+use klamm_standby::{ClusterAccess, LinkError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -55,8 +55,6 @@ pub enum ProbeOutcome {
     Failed(String),
     /// Why the standby could not ask the primary.
     NotRelayed(String),
-    /// One of the clusters has a broker of release 0.3.0.
-    Unsupported,
 }
 
 /// Has the primary of this standby try the way back.
@@ -69,9 +67,6 @@ async fn send_probe(
     task: ProbeTask,
     limit: Duration,
 ) -> Result<ProbeOutcome, LinkError> {
-    if older_broker(cluster).await?.is_some() {
-        return Ok(ProbeOutcome::Unsupported);
-    }
     let admin = &Admin::new(cluster.cluster().await?);
     let id = cluster.random();
     let request = ConfigChange::Set(PROBE.into(), json!(ProbeRequest { id, task }).to_string().into());

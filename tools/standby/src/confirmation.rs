@@ -2,9 +2,8 @@
 
 use std::future::pending;
 
-use crate::access::{ClusterAccess, LATEST, LinkError, is_disk_full};
+use crate::access::{ClusterAccess, LinkError, is_disk_full};
 use crate::journal::{JOURNAL_TOPIC, LinkJournal};
-use crate::receipts::receipt_offset;
 use crate::role_check::{CONFIRMED, StoredRole};
 use crate::settings::{alter_cluster, cluster_settings};
 use crate::source::ExpectedSource;
@@ -12,9 +11,6 @@ use crate::state::LinkPhase;
 use crate::tasks::TaskMutex;
 
 const POLL_MS: u64 = 1_000;
-
-/// The first new receipt may have been written before the outage, and the second may be for a cut from before it.
-const RECEIPTS_NEEDED: i64 = 3;
 
 /// Asks any broker what its cluster's settings say about the role.
 ///
@@ -61,27 +57,19 @@ pub(crate) async fn keep_confirming(
     }
 }
 
-/// For a broker of a primary that has just returned: waits until its own cluster shows that no failover has replaced it.
+/// For a broker of a primary that has just returned: ends only if its journal shows that no cluster can have replaced it.
 pub async fn await_proof_of_role(own: &impl ClusterAccess) {
-    let mut is_journal_read = false;
-    let mut first_end = None;
-    loop {
-        if !is_journal_read && let Ok(journal) = LinkJournal::read(own).await {
-            is_journal_read = true;
-            // Neither Kafka can take over, nor an old primary that has not been made a standby.
-            let has_no_standby = |journal: LinkJournal| {
-                !journal.state.is_peer_klamm || matches!(journal.state.phase, LinkPhase::Announcing(_))
-            };
-            if journal.is_some_and(has_no_standby) {
-                return;
-            }
+    let journal = loop {
+        match LinkJournal::read(own).await {
+            Ok(journal) => break journal,
+            Err(_) => own.pause(POLL_MS).await,
         }
-        // A link of 0.4.0 confirms nothing. But it writes receipts only while it follows.
-        if let Ok(Some(end)) = receipt_offset(own, LATEST).await
-            && end - *first_end.get_or_insert(end) >= RECEIPTS_NEEDED
-        {
-            return;
-        }
-        own.pause(POLL_MS).await;
+    };
+    // Neither Kafka can take over, nor an old primary that has not been made a standby.
+    let has_no_standby = journal.is_some_and(|journal| {
+        !journal.state.is_peer_klamm || matches!(journal.state.phase, LinkPhase::Announcing(_))
+    });
+    if !has_no_standby {
+        pending::<()>().await;
     }
 }

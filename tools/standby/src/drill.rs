@@ -24,21 +24,15 @@ use crate::journal::LinkJournal;
 use crate::promote::{FailoverPlan, plan_log_ends, promote};
 use crate::rewinds::check_truncated;
 use crate::settings::{
-    CopiedTopics, SOURCE, SettingChanges, alter_topics, await_role, listed, older_broker, set_drill,
-    topic_settings,
+    CopiedTopics, SOURCE, SettingChanges, alter_topics, await_role, listed, set_drill, topic_settings,
 };
 use crate::state::{Cut, DrillPlan, DrillStage, HandoverTopic, LinkContext, LinkPhase, LinkState};
 
 /// Asks the link to begin a drill, unless one runs.
 ///
 /// # Errors
-/// If the cluster does not follow, or has a broker that knows no drills.
+/// If the cluster does not follow.
 pub async fn request_drill(standby: &impl ClusterAccess) -> Result<LinkJournal, LinkError> {
-    if let Some(broker) = older_broker(standby).await? {
-        return Err(LinkError::Failed(format!(
-            "broker {broker} is older than Klamm 0.4.0: upgrade it first"
-        )));
-    }
     LinkJournal::request_change(standby, |state| match (&state.phase, &state.notes.drill) {
         (LinkPhase::Following, None) => {
             state.failure = None;
@@ -71,7 +65,10 @@ pub async fn request_drill_end(standby: &impl ClusterAccess) -> Result<LinkJourn
 
 /// Turns a drill towards its end, from any stage.
 pub(crate) fn begin_discarding(state: &mut LinkState) {
-    let was_open = matches!(state.notes.drill, Some(DrillStage::Opening(_) | DrillStage::Open(_)));
+    let was_open = matches!(
+        state.notes.drill,
+        Some(DrillStage::Opening(_) | DrillStage::Open(_))
+    );
     state.notes.drill = match state.notes.drill.take() {
         Some(DrillStage::Requested) => None,
         Some(DrillStage::Preparing(plan) | DrillStage::Opening(plan) | DrillStage::Open(plan)) => {
@@ -118,7 +115,8 @@ pub(crate) async fn advance_drill(
     state.notes.drill = match &journal.state.notes.drill {
         None | Some(DrillStage::Open(_)) => return Ok(()),
         Some(DrillStage::Requested) => {
-            let decide = async || plan_log_ends(own, &journal.state, &journal.state.notes.absent, false).await;
+            let decide =
+                async || plan_log_ends(own, &journal.state, &journal.state.notes.absent, false).await;
             let failover = retrying(own, decide).await?;
             state.failure = drill_refusal(&failover);
             if state.failure.is_some() {

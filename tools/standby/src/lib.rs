@@ -76,8 +76,7 @@ pub use schema_ids::{HIGHEST_IDS_KEY, HighestIds};
 pub use security::{SecurityEntries, SecurityPlan, plan_security};
 pub use selection::{InvalidPattern, SelectionWarning, TopicSelection};
 pub use settings::{
-    ClusterRole, broker_without_regex, cluster_role, is_copied, matches_topic, older_broker,
-    remove_link_settings, set_link, set_peer, set_role,
+    ClusterRole, cluster_role, is_copied, matches_topic, remove_link_settings, set_link, set_peer, set_role,
 };
 pub use source::{ExpectedSource, SourceError};
 pub use state::{

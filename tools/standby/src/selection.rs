@@ -129,7 +129,7 @@ impl TopicSelection {
         self.excluded.iter().map(|pattern| pattern.text.as_str())
     }
 
-    /// Whether a pattern is a regular expression, which releases before 0.6.0 take for a name.
+    /// Whether a pattern is a regular expression.
     pub fn has_regex(&self) -> bool {
         (self.included.iter().chain(&self.excluded))
             .any(|pattern| matches!(pattern.kind, PatternKind::Regex(_)))

@@ -15,7 +15,6 @@ use klamm_protocol::standby::{
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::access::{ClusterAccess, LinkError, check, leader_of};
-use crate::role_check::ASSUMED;
 use crate::selection::TopicSelection;
 use crate::state::LinkState;
 
@@ -244,37 +243,6 @@ pub(crate) async fn await_role(cluster: &impl ClusterAccess, is_new: impl Fn(&Cl
     }
 }
 
-/// The first broker of release 0.3.0, which knows neither drills nor the generation in a client id.
-///
-/// # Errors
-/// If a broker does not respond.
-pub async fn older_broker(cluster: &impl ClusterAccess) -> Result<Option<i32>, LinkError> {
-    broker_without_setting(cluster, DRILL).await
-}
-
-/// The first broker of a release before 0.6.0, whose link would take a regular expression for a topic's name.
-///
-/// # Errors
-/// If a broker does not respond.
-pub async fn broker_without_regex(cluster: &impl ClusterAccess) -> Result<Option<i32>, LinkError> {
-    broker_without_setting(cluster, ASSUMED).await
-}
-
-/// A broker tells its release only by the settings that it knows.
-async fn broker_without_setting(
-    cluster: &impl ClusterAccess,
-    setting: &str,
-) -> Result<Option<i32>, LinkError> {
-    for &broker in cluster.metadata(Some(&[])).await?.brokers.keys() {
-        let request = describe_request(BROKER, &[broker.to_string().into()], &[setting]);
-        let described = described_settings(cluster.call(Some(broker), &request).await?)?;
-        if !described.values().any(|values| values.contains_key(setting)) {
-            return Ok(Some(broker));
-        }
-    }
-    Ok(None)
-}
-
 /// Makes a cluster writable after its failover. With the lowest step, a link that was paused cannot undo a later [`fence`].
 pub(crate) async fn open(cluster: &impl ClusterAccess, generation: u64) -> Result<(), LinkError> {
     change_role(
@@ -440,7 +408,7 @@ pub(crate) async fn topic_settings(
     Ok(all.collect())
 }
 
-/// Removes the settings that links have left in topics, as release 0.2.0 alters no topic that has one. Returns the topics that
+/// Removes the settings that links have left in topics: a later link would take them for its own. Returns the topics that
 /// keep their rewind, as a replica that is not in sync may still need it. Call it only in a cluster without a link.
 ///
 /// # Errors

@@ -199,7 +199,7 @@ pub struct LinkNotes {
     /// Whether the primary withholds passwords from the link's user; `None` if no link has noted that.
     pub lacks_passwords: Option<bool>,
     /// The standby has all changes of users, ACLs, quotas and settings that the primary made before this time, by the clock of
-    /// [`Cut::at_ms`]. `None` if a link of 0.4.0 has stored the cut.
+    /// [`Cut::at_ms`]. `None` if no link has noted that.
     pub settings_ms: Option<i64>,
     /// The partitions that the stored cut lacks.
     pub absent: AbsentTopics,

@@ -28,7 +28,6 @@ use crate::plan::{
 use crate::secrets::SecretGenerator;
 use crate::{connect, connectors, health, http_ports, login, topics};
 
-
 /// The number of SCRAM-SHA-512 on the wire.
 const SCRAM_SHA_512: i8 = 2;
 
@@ -83,7 +82,8 @@ impl ClusterClient {
             match self.query_connectors(observed, home).await {
                 Ok(connectors) => observed.connectors = Some(connectors),
                 Err(problem) => {
-                    tracing::info!("operator: Connect of {}/{}: {problem}",
+                    tracing::info!(
+                        "operator: Connect of {}/{}: {problem}",
                         self.namespace,
                         self.cluster
                     );
@@ -386,7 +386,7 @@ async fn cluster_health(context: &Context, observed: &ObservedState) -> Option<R
         admin_endpoint(observed, pool, health::pods_of(observed, pool).find(serves)?)
     })?;
     // This request is repeated for as long as the cluster runs, so it must not show a password to the network.
-    endpoint.logins.retain(|_| has_tls);
+    endpoint.login.take_if(|_| !has_tls);
     Some(endpoint.cluster_health().await)
 }
 
@@ -401,13 +401,13 @@ fn admin_endpoint(observed: &ObservedState, pool: &Object, pod: &Object) -> Opti
     let kafka = observed.of(Kind::Kafka).next()?;
     let mut endpoint = http_endpoint(observed, kafka, &listener).ok()?;
     endpoint
-        .logins
-        .retain(|_| http_ports::ADMIN.takes_login(kafka, &listener));
+        .login
+        .take_if(|_| !http_ports::ADMIN.takes_login(kafka, &listener));
     Some((endpoint, port.tls))
 }
 
-/// An HTTP port of a `Kafka` or a `KafkaConnect`. Brokers of 0.4.0 do not know the operator's own login, so the first one of
-/// `klamm.http.users` follows it.
+/// An HTTP port of a `Kafka` or a `KafkaConnect`. Brokers take the operator's own login, and workers the first one of
+/// `klamm.http.users`.
 fn http_endpoint(
     observed: &ObservedState,
     home: &Object,
@@ -421,14 +421,14 @@ fn http_endpoint(
     let own = login::password(observed, home).filter(|_| home.id.kind == Kind::Kafka);
     let own = own.map(|password| (OPERATOR_USER, password));
     let declared = http_login(home).map(|(name, password)| (name, password.to_owned()));
-    let logins = own.into_iter().chain(declared).map(|(name, password)| HttpLogin {
+    let login = own.or(declared).map(|(name, password)| HttpLogin {
         name: name.to_owned(),
         password: Secret::new(password),
     });
     Ok(HttpEndpoint {
         address: format!("{}:{}", listener.host, listener.port),
         dial,
-        logins: logins.collect(),
+        login,
     })
 }
 

@@ -31,8 +31,7 @@ pub struct HttpEndpoint {
     /// `HOST:PORT`.
     pub address: String,
     pub dial: Arc<dyn Dial>,
-    /// The logins to try, in this order.
-    pub logins: Vec<HttpLogin>,
+    pub login: Option<HttpLogin>,
 }
 
 /// A user of basic authentication.
@@ -44,28 +43,12 @@ pub struct HttpLogin {
 impl HttpEndpoint {
     /// Sends a request, and returns the status and the body of the response.
     pub async fn send(&self, method: &str, path: &str, json: Option<&str>) -> Result<(u16, Vec<u8>), String> {
-        let mut response = self.send_as(self.logins.first(), method, path, json).await?;
-        for login in self.logins.iter().skip(1) {
-            if response.0 == 401 {
-                response = self.send_as(Some(login), method, path, json).await?;
-            }
-        }
-        Ok(response)
-    }
-
-    async fn send_as(
-        &self,
-        login: Option<&HttpLogin>,
-        method: &str,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<(u16, Vec<u8>), String> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json");
-        if let Some(HttpLogin { name, password }) = login {
+        if let Some(HttpLogin { name, password }) = &self.login {
             let basic = BASE64.encode(format!("{name}:{}", password.reveal()));
             request = request.header(header::AUTHORIZATION, format!("Basic {basic}"));
         }
@@ -82,15 +65,11 @@ impl HttpEndpoint {
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 
-    /// The problems of all nodes. Release 0.2 has only those of one.
+    /// The problems of all nodes.
     pub async fn cluster_health(&self) -> Result<Value, String> {
-        let response = match self.get("/health/cluster").await? {
-            (404, _) => self.get("/health").await?,
-            response => response,
-        };
-        match response {
+        match self.get("/health/cluster").await? {
             (200, report) => Ok(report),
-            (401, _) if self.logins.is_empty() => Err(
+            (401, _) if self.login.is_none() => Err(
                 "the admin port asks for a login, and the operator sends its own only with \
                  klamm.admin.listeners=https://:9644"
                     .to_owned(),
@@ -137,7 +116,7 @@ impl ProbePort {
         let endpoint = HttpEndpoint {
             address: written(&(self.ip.clone(), self.number)),
             dial,
-            logins: Vec::new(),
+            login: None,
         };
         endpoint.get(path).await
     }

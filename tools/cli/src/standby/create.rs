@@ -15,10 +15,9 @@ use klamm_link::security::WITHHELD;
 use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::CredentialsReport;
 use klamm_standby::{
-    ASSUMED, CONFIRMED, ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkPhase, LinkState,
-    RECEIPTS_TOPIC, SourceError, TopicSelection, backup_step, broker_without_regex, check_partitions,
-    cluster_role, is_copied, keep_generations, older_broker, remove_link_settings, set_link, set_peer,
-    set_role,
+    ASSUMED, CONFIRMED, ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkPhase, LinkState, RECEIPTS_TOPIC,
+    SourceError, TopicSelection, backup_step, check_partitions, cluster_role, is_copied, keep_generations,
+    remove_link_settings, set_link, set_peer, set_role,
 };
 
 use super::failover::await_new_cut;
@@ -168,12 +167,6 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
             eprintln!("klamm: {line}");
         }
     }
-    // Release 0.3.0 would copy these topics as a standby, and set their records aside as an old primary.
-    if !arguments.excluded_topics.is_empty()
-        && (older_broker(own).await?.is_some() || is_peer_klamm && older_broker(&peer).await?.is_some())
-    {
-        return refused("--exclude-topic needs Klamm 0.4.0 in all brokers of both clusters");
-    }
     let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     let keeps_list = role.has_link && arguments.excluded_topics.is_empty() && !arguments.all_topics;
     let excluded_topics = match &journal {
@@ -183,14 +176,6 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     let selection =
         TopicSelection::excluding(&excluded_topics).or_else(|error| refused(error.to_string()))?;
     let excluded_topics = Vec::from_iter(selection.excluded().map(str::to_owned));
-    if selection.has_regex()
-        && (broker_without_regex(own).await?.is_some()
-            || is_peer_klamm && broker_without_regex(&peer).await?.is_some())
-    {
-        return refused(
-            "a regular expression in --exclude-topic needs Klamm 0.6.0 in all brokers of both clusters",
-        );
-    }
     let primary = Admin::new(there.clone());
     let mut topics = primary.topics().await?;
     // No pattern decides about these.
@@ -311,7 +296,10 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         peer_generation: peer_role.generation,
         ..LinkState::default()
     };
-    state.notes.excluded_topics.clone_from(&definition.excluded_topics);
+    state
+        .notes
+        .excluded_topics
+        .clone_from(&definition.excluded_topics);
     let journal = LinkJournal::begin(own, journal.map_or(0, |journal| journal.end), state).await?;
     set_role(own, true, journal.state.generation, Some(&definition.to_json())).await?;
     println!("this cluster is the standby of cluster {} now", peer.cluster_id);
@@ -393,11 +381,9 @@ pub async fn remove(own: &ClientAccess, discards_cut: bool, execute: bool) -> Re
     }
     set_role(own, false, role.generation, Some("")).await?;
     let admin = Admin::new(own.cluster().await?);
-    // Older releases refuse these names. Without a link, the settings have no effect.
-    for setting in [CONFIRMED, ASSUMED] {
-        let unset = [ConfigChange::Unset(setting.into())];
-        let _ = admin.alter_configs(&ConfigResource::AllBrokers, &unset).await;
-    }
+    let unset = [CONFIRMED, ASSUMED].map(|setting| ConfigChange::Unset(setting.into()));
+    // Without a link, these settings have no effect, so a failure does no harm.
+    let _ = admin.alter_configs(&ConfigResource::AllBrokers, &unset).await;
     let present = admin.topics().await?;
     for name in [JOURNAL_TOPIC, RECEIPTS_TOPIC]
         .into_iter()
@@ -411,7 +397,7 @@ pub async fn remove(own: &ClientAccess, discards_cut: bool, execute: bool) -> Re
 }
 
 async fn remove_settings(own: &ClientAccess) -> Result<(), Failure> {
-    let kept = "these topics keep klamm.mirror.rewind for replicas that are not in sync. Run this command again before a downgrade";
+    let kept = "these topics keep klamm.mirror.rewind for replicas that are not in sync. Run this command again once they are";
     if let Some(line) = listed(kept, remove_link_settings(own).await?) {
         eprintln!("klamm: {line}");
     }

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use klamm_client::clock::unix_ms;
 use klamm_link::access::ClientAccess;
 use klamm_link::mirror::warnings::{INCOMPLETE_MIRROR, listed};
-use klamm_link::security::lacks_passwords;
 use klamm_link::way_back::{ProbeOutcome, probe_way_back};
 use klamm_standby::{
-    AbsentTopics, FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, older_broker,
+    AbsentTopics, FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole,
     plan_after_drill, plan_failover, plan_log_ends, request_takeover, stored_role,
 };
 use serde_json::json;
@@ -31,9 +30,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A primary that has responded within this many seconds counts as alive.
 const ALIVE_SECONDS: f64 = 3.0;
-
-/// A link of 0.4.0 copies users and settings every five seconds, and does not say when. They are taken to be this far behind its cut.
-const OLDER_SETTINGS_LAG_MS: i64 = 8_000;
 
 /// For this long, `sync` does not believe that its cluster is the primary.
 const START_GRACE: Duration = Duration::from_secs(5);
@@ -84,8 +80,7 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
         "users, ACLs, quotas and the settings of topics are not copied yet",
     );
     let has_settings = |journal: &LinkJournal| {
-        let of_older_link = || Some(journal.state.cut.as_ref()?.at_ms - OLDER_SETTINGS_LAG_MS);
-        journal.state.notes.settings_ms.or_else(of_older_link) > since_ms || journal.state.phase.is_primary()
+        journal.state.notes.settings_ms > since_ms || journal.state.phase.is_primary()
     };
     wait_for(own, wait, has_settings).await?;
     await_catching_up(own, timeout.saturating_sub(began.elapsed())).await;
@@ -96,12 +91,6 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
         )));
     }
     let progress = progress_since_cut(own, &journal).await?;
-    // A link of 0.4.0 says only here that it has failed to copy them.
-    if let Some(problem) = (progress.problems.iter()).find(|line| line.starts_with("users, ACLs and quotas"))
-        && journal.state.notes.settings_ms.is_none()
-    {
-        return Err(Failure::Said(problem.clone()));
-    }
     if let Some(problem) = (progress.problems.iter()).find(|line| line.starts_with(INCOMPLETE_MIRROR)) {
         return Err(Failure::Said(problem.clone()));
     }
@@ -440,9 +429,6 @@ async fn check_way_back(own: &ClientAccess) -> Result<(), Failure> {
                  create` with --back or --back-config changes its way, and --one-way switches all the same"
             )));
         }
-        _ => eprintln!(
-            "klamm: Klamm 0.3.0 cannot check that the primary reaches this cluster. Run `klamm standby sync` there after the switch"
-        ),
     }
     Ok(())
 }
@@ -450,11 +436,8 @@ async fn check_way_back(own: &ClientAccess) -> Result<(), Failure> {
 /// Waits while a new link has not compared the clusters yet. Until then, its report cannot say what is missing.
 async fn await_first_checks(own: &ClientAccess, timeout: Duration) -> Result<LinkJournal, Failure> {
     let journal = standby_journal(own).await?;
-    // A link of 0.3.0 notes no comparison, so its first cut has to do.
-    let is_older = older_broker(own).await.is_ok_and(|broker| broker.is_some());
-    let has_compared = |journal: &LinkJournal| {
-        journal.state.cut.is_some() && (is_older || journal.state.notes.lacks_passwords.is_some())
-    };
+    let has_compared =
+        |journal: &LinkJournal| journal.state.cut.is_some() && journal.state.notes.lacks_passwords.is_some();
     if has_compared(&journal) || journal.state.phase != LinkPhase::Following {
         return Ok(journal);
     }
@@ -484,7 +467,7 @@ pub async fn switch(
     let findings = take_missing(&mut progress, unix_ms());
     print_findings(&plan, &progress);
     let mut refusals = Vec::new();
-    if lacks_passwords(&journal, &progress) {
+    if journal.state.notes.lacks_passwords == Some(true) {
         let reason = "the link's user is not in the primary's super.users, so passwords are not copied. Add it there. A link \
                       without a login is User:ANONYMOUS";
         refusals.push(format!("nothing was switched: {reason}"));

@@ -7,8 +7,7 @@ use klamm_link::access::ClientAccess;
 use klamm_link::mirror::progress::ProgressReader;
 use klamm_link::mirror::warnings::listed;
 use klamm_standby::{
-    CUT_SECONDS_MAX, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, cluster_role,
-    stored_role,
+    CUT_SECONDS_MAX, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, cluster_role, stored_role,
 };
 use serde_json::json;
 
@@ -87,8 +86,8 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
         return Err(Failure::Said(reason.to_owned()));
     }
     if !role.has_link && !state.phase.is_primary() {
-        let reason = "this cluster was a standby, but its brokers run no link. If they have Klamm 0.3.0 or later, run `klamm \
-                      standby create` again";
+        let reason =
+            "this cluster was a standby, but its brokers run no link. Run `klamm standby create` again";
         return Err(Failure::Said(reason.to_owned()));
     }
     let progress = link_progress(own)
@@ -186,7 +185,13 @@ async fn cut_problem(
     if stall.is_some() && !(seems_healthy && completes_another_cut(own, journal).await) {
         return stall;
     }
-    let lacking = journal.state.notes.absent.keys().filter(|_| seems_healthy).cloned();
+    let lacking = journal
+        .state
+        .notes
+        .absent
+        .keys()
+        .filter(|_| seems_healthy)
+        .cloned();
     listed("the last cut lacks partitions of these topics", lacking)
 }
 

@@ -26,16 +26,8 @@ pub struct ClusterProblems {
 
 /// The list of one admin port, with or without the problems of its peers.
 pub async fn request_list(url: &str, user: Option<&(String, Secret)>, with_peers: bool) -> Option<Value> {
-    // Release 0.2 has only the problems of one node.
-    for path in [
-        format!("/health/cluster?peers={with_peers}"),
-        "/health".to_owned(),
-    ] {
-        if let Ok(body) = web::get(user, &format!("{url}{path}"), None).await {
-            return serde_json::from_slice(&body).ok();
-        }
-    }
-    None
+    let url = format!("{url}/health/cluster?peers={with_peers}");
+    serde_json::from_slice(&web::get(user, &url, None).await.ok()?).ok()
 }
 
 /// The sentence of a loss, and its latest record.

@@ -24,9 +24,6 @@ pub struct GroupMember {
 #[derive(Default, Serialize, Deserialize)]
 struct SubscriptionInfo {
     holdings: Vec<(TaskId, TaskReadiness)>,
-    /// Always true. A leader of 0.5.0 switches the watermarks of all workers off if one does not say so.
-    #[serde(default)]
-    has_watermarks: bool,
 }
 
 /// The assignment that the group's leader sends to a worker.
@@ -35,9 +32,6 @@ pub struct AssignmentInfo {
     pub duties: Vec<(TaskId, TaskRole)>,
     /// The number of partitions of each sub-topology, as the leader knows them.
     pub partitions: Vec<i32>,
-    /// Always sent as true. Without it, a worker of 0.5.0 processes records as they arrive.
-    #[serde(default)]
-    has_watermarks: bool,
 }
 
 /// The instance id of a worker. Its number comes first, so that each node gets a task before any gets two.
@@ -69,7 +63,6 @@ impl GroupMember {
         let share = AssignmentInfo {
             duties: roles.into_iter().collect(),
             partitions: self.layout.partitions(),
-            has_watermarks: true,
         };
         versioned(&ConsumerProtocolAssignment {
             assigned_partitions: read.collect(),
@@ -89,7 +82,6 @@ impl GroupProtocol for GroupMember {
             topics: topics.map(|(topic, _)| topic.clone()).collect(),
             user_data: json(&SubscriptionInfo {
                 holdings: self.holdings.clone().into_iter().collect(),
-                has_watermarks: true,
             }),
             ..Default::default()
         })
