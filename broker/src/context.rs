@@ -16,7 +16,7 @@ use crate::addresses::Addresses;
 use crate::allowance::WriteAllowance;
 use crate::audit::Audit;
 use crate::budget::WorkBudget;
-use crate::config::{BrokerConfig, NodeTimeouts, SyncConfig, invalid_settings, table};
+use crate::config::{BrokerConfig, invalid_settings, table};
 use crate::connection::Caller;
 use crate::connection::old_clients::Conversion;
 use crate::control_event::ControlEvent;
@@ -45,8 +45,6 @@ pub(crate) struct Context {
     pub now: Now,
     /// The settings of this broker, with what AlterConfigs has changed.
     pub config: Arc<BrokerConfig>,
-    pub timeouts: NodeTimeouts,
-    pub syncs: SyncConfig,
     /// A cache for `replica/durability`, with the `synced_topics_index` for which it is valid.
     pub any_topic_syncs_transactions: Option<(u64, bool)>,
     /// The ends of other leaders' logs, as `coordinator/log_ends` has last looked them up.
@@ -166,8 +164,6 @@ impl Context {
         Context {
             now,
             remote_log_ends: BTreeMap::new(),
-            timeouts: config.values.node_timeouts(),
-            syncs: SyncConfig::read(&config.values),
             any_topic_syncs_transactions: None,
             synced_topics_index: 0,
             addresses: Addresses::new(&config, &image),
@@ -423,12 +419,13 @@ impl Context {
         timeout_ms: u64,
         request: PeerRequest,
     ) {
-        let id = connection.mark_call_id(self.next_call);
+        let id = self.next_call;
         self.next_call += 1;
         self.calls.insert(id, (CallPurpose::Batch(connection), None));
         self.push(Effect::Send(Box::new(PeerCall {
             to,
             channel: Channel::Coordinator,
+            pooled_connection: Some(connection.number()),
             id,
             timeout_ms,
             request,
@@ -442,6 +439,7 @@ impl Context {
         self.push(Effect::Send(Box::new(PeerCall {
             to,
             channel,
+            pooled_connection: None,
             id,
             timeout_ms,
             request,

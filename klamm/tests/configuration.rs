@@ -55,7 +55,7 @@ fn page() -> String {
                 } else {
                     " *Dynamic.*"
                 };
-                let managed = if setting.is_managed() { " *Managed.*" } else { "" };
+                let managed = if setting.is_managed { " *Managed.*" } else { "" };
                 let (kind, values) = (setting.kind.name(), setting.allowed_words());
                 let default = shown_default(setting);
                 writeln!(

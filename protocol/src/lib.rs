@@ -21,7 +21,6 @@ pub mod stored;
 mod collect;
 mod decode;
 mod encode;
-mod fetch_extension;
 mod random;
 mod records;
 mod text;

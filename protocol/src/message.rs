@@ -5,8 +5,7 @@
 //! field's value after decoding a version without it; by default zero, empty or false. Encoding another value in such
 //! a version is an error, unless the field is `ignorable`. In a nested struct, a field without `versions` exists in
 //! all versions of the struct. A tagged field that Kafka does not have is `own`: it is encoded and decoded, but is
-//! not in the schema, which is Kafka's. A released struct cannot get such a field. With `#[extension(TAG)]`, its methods
-//! `extension` and `set_extension` stand in for one, which has to have the highest tag.
+//! not in the schema, which is Kafka's.
 
 use std::fmt;
 

@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::fetch_extension::PartitionExtension;
 use crate::record::Batch;
 
 /// The bytes of record batches (or of an old message set), in one or more shared parts.
@@ -14,8 +13,6 @@ use crate::record::Batch;
 #[derive(Clone, Debug, Default)]
 pub struct Records {
     parts: Parts,
-    /// Belongs to the `PartitionData` around these records, which has no private field of its own.
-    pub(crate) extension: Option<Box<PartitionExtension>>,
 }
 
 // A single part is the common case, and needs no allocation.
@@ -34,22 +31,19 @@ impl Default for Parts {
 }
 
 impl Records {
-    fn new(parts: Parts) -> Records {
-        Records {
-            parts,
-            extension: None,
-        }
-    }
-
     /// Makes records from these parts, in order.
     pub fn from_parts(parts: Vec<Bytes>) -> Records {
-        Records::new(Parts::Many(parts))
+        Records {
+            parts: Parts::Many(parts),
+        }
     }
 
     /// Makes records that remember their batches, so that [`Records::into_batches`] need not verify the CRCs again.
     pub fn from_batches(batches: Vec<Batch>) -> Records {
         let parts = batches.iter().flat_map(Batch::parts).collect();
-        Records::new(Parts::Parsed(Box::new((parts, batches))))
+        Records {
+            parts: Parts::Parsed(Box::new((parts, batches))),
+        }
     }
 
     /// The batches that [`Records::from_batches`] was given.
@@ -113,7 +107,9 @@ impl Records {
 
 impl From<Bytes> for Records {
     fn from(bytes: Bytes) -> Records {
-        Records::new(Parts::One([bytes]))
+        Records {
+            parts: Parts::One([bytes]),
+        }
     }
 }
 

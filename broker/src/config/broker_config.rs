@@ -9,8 +9,10 @@ use klamm_protocol::CollectMap;
 use super::cluster::ClusterConfig;
 use super::group_config::{CONSUMER, GroupTimes, SHARE, STREAMS, ShareRules, StreamsRules};
 use super::listener::{Listener, ListenerError, listeners};
+use super::opt_in::NodeTimeouts;
 use super::security::SecurityConfig;
 use super::setting::UpdateMode;
+use super::syncs::SyncConfig;
 use super::tier::TierConfig;
 use super::topic_config::TopicConfig;
 use super::traces::TraceConfig;
@@ -71,6 +73,10 @@ pub struct BrokerConfig {
     pub fetch_max_bytes: usize,
     /// How fast throttled replicas copy.
     pub replication: ReplicationConfig,
+    /// The syncs that no topic asks for.
+    pub(crate) syncs: SyncConfig,
+    /// Timeouts between nodes.
+    pub(crate) timeouts: NodeTimeouts,
     /// The work on tiered partitions.
     pub tier: TierConfig,
     /// Fetch sessions that are kept.
@@ -282,6 +288,10 @@ pub struct TransactionConfig {
     pub expire_interval_ms: u64,
     /// Whether a batch has to belong to a transaction that its coordinator knows.
     pub verify: bool,
+    /// While a new transaction waits for the markers of the previous one: a leader's pause before it asks the coordinator again.
+    pub marker_backoff_ms: u64,
+    /// After this much of that wait, the producer gets CONCURRENT_TRANSACTIONS.
+    pub marker_timeout_ms: u64,
     /// Partitions of `__transaction_state`.
     pub topic_num_partitions: i32,
     /// Replicas of `__transaction_state`.
@@ -361,6 +371,8 @@ impl BrokerConfig {
             num_partitions: values.int("num.partitions"),
             default_replication_factor: short(&values, "default.replication.factor"),
             fetch_max_bytes: values.count("fetch.max.bytes"),
+            syncs: SyncConfig::read(&values),
+            timeouts: NodeTimeouts::read(&values),
             tier: TierConfig::read(&values),
             replication: ReplicationConfig {
                 leader_rate: values.span("leader.replication.throttled.rate"),
@@ -692,6 +704,8 @@ fn transactions(values: &Values) -> TransactionConfig {
         id_expiration_ms: i64::from(values.int("transactional.id.expiration.ms")),
         expire_interval_ms: values.span("transaction.remove.expired.transaction.cleanup.interval.ms"),
         verify: values.boolean("transaction.partition.verification.enable"),
+        marker_backoff_ms: values.span("add.partitions.to.txn.retry.backoff.ms"),
+        marker_timeout_ms: values.span("add.partitions.to.txn.retry.backoff.max.ms"),
         topic_num_partitions: values.int("transaction.state.log.num.partitions"),
         topic_replication_factor: short(values, "transaction.state.log.replication.factor"),
         topic_min_isr: values.int("transaction.state.log.min.isr"),

@@ -14,7 +14,6 @@ mod hints;
 pub(crate) mod keys;
 mod listener;
 mod load;
-mod marker_waits;
 mod opt_in;
 pub(crate) mod providers;
 mod security;
@@ -43,14 +42,11 @@ pub use group_config::{
 pub(crate) use group_config::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC};
 pub use listener::{Listener, ListenerError, SecurityProtocol};
 pub use load::{ConfigError, LoadedConfig, check_broker_config, load};
-pub(crate) use marker_waits::MarkerWaitConfig;
-pub(crate) use opt_in::NodeTimeouts;
 pub(crate) use security::TokenValidation;
 pub use security::{
     AuthorizerConfig, ClientSettings, FirstUser, KeySource, NodeClientSettings, OAuthConfig, QuotaBursts,
     SaslConfig, SecurityConfig, StoreSource, TlsConfig, TokenConfig,
 };
-pub(crate) use syncs::SyncConfig;
 pub use tier::{TierConfig, TopicTier};
 pub use topic_config::{
     ReplicaSet, SubjectNames, TimestampType, TopicCompression, TopicConfig, check_topic_configs,

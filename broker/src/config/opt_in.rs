@@ -18,21 +18,23 @@ pub(crate) struct NodeTimeouts {
     pub log_dir_failure_ms: Option<u64>,
 }
 
-impl Values {
-    pub(crate) fn node_timeouts(&self) -> NodeTimeouts {
+impl NodeTimeouts {
+    pub(super) fn read(values: &Values) -> NodeTimeouts {
         NodeTimeouts {
-            quorum_fetch_ms: self.parsed_if_set("controller.quorum.fetch.timeout.ms"),
-            quorum_election_ms: self.parsed_if_set("controller.quorum.election.timeout.ms"),
-            quorum_request_ms: self.parsed_if_set("controller.quorum.request.timeout.ms"),
-            replica_socket_ms: self
+            quorum_fetch_ms: values.parsed_if_set("controller.quorum.fetch.timeout.ms"),
+            quorum_election_ms: values.parsed_if_set("controller.quorum.election.timeout.ms"),
+            quorum_request_ms: values.parsed_if_set("controller.quorum.request.timeout.ms"),
+            replica_socket_ms: values
                 .parsed_if_set("replica.socket.timeout.ms")
                 .map(|ms: u64| ms.max(REPLICA_SOCKET_MS_MIN)),
-            replica_wait_ms: self.parsed_if_set("replica.fetch.wait.max.ms"),
-            registration_ms: self.parsed_if_set("initial.broker.registration.timeout.ms"),
-            log_dir_failure_ms: self.parsed_if_set("log.dir.failure.timeout.ms"),
+            replica_wait_ms: values.parsed_if_set("replica.fetch.wait.max.ms"),
+            registration_ms: values.parsed_if_set("initial.broker.registration.timeout.ms"),
+            log_dir_failure_ms: values.parsed_if_set("log.dir.failure.timeout.ms"),
         }
     }
+}
 
+impl Values {
     /// The most new connections a second, of one listener or of the whole broker.
     pub(crate) fn connection_rate(&self, listener: Option<&str>) -> Option<f64> {
         match listener.map(str::to_ascii_lowercase) {

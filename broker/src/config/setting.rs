@@ -128,6 +128,9 @@ pub struct Setting {
     /// A topic's setting that Apache Kafka does not have: described only if it is set, so that tools which compare
     /// topics find Kafka's settings.
     pub foreign: bool,
+    /// Klamm keeps its own state in it. Only a request that names such a setting changes it: a request or a tool that
+    /// replaces all settings keeps it.
+    pub is_managed: bool,
 }
 
 const fn row(name: &'static str, kind: SettingType, default: Option<&'static str>) -> Setting {
@@ -143,6 +146,7 @@ const fn row(name: &'static str, kind: SettingType, default: Option<&'static str
         internal: false,
         unlisted: false,
         foreign: false,
+        is_managed: false,
     }
 }
 
@@ -189,6 +193,11 @@ impl Setting {
 
     pub(super) const fn either(mut self, extra: i64, low: i64, high: i64) -> Setting {
         self.allowed = AllowedValues::Either(extra, low, high);
+        self
+    }
+
+    pub(super) const fn managed(mut self) -> Setting {
+        self.is_managed = true;
         self
     }
 

@@ -26,7 +26,6 @@ use crate::metadata::cluster::{COMMON_FEATURES, is_alone};
 use crate::metadata::refusal;
 use crate::replica::Replicas;
 
-
 /// How long to wait for the controller's response before the registration is repeated.
 const TIMEOUT_MS: u64 = 10_000;
 /// How long a heartbeat may wait for a connection, or for the controller on this node.
@@ -115,6 +114,7 @@ impl Registration {
         let now_ms = cx.now.elapsed_ms;
         if cx.broker_epoch < 0
             && cx
+                .config
                 .timeouts
                 .registration_ms
                 .is_some_and(|most_ms| now_ms > most_ms)
@@ -123,7 +123,7 @@ impl Registration {
                 "no controller has registered this broker within initial.broker.registration.timeout.ms",
             );
         }
-        let most_ms = cx.timeouts.log_dir_failure_ms?;
+        let most_ms = cx.config.timeouts.log_dir_failure_ms?;
         let own = cx.image.broker(cx.broker())?;
         let is_unreported =
             |id: &Uuid| own.directory_ids.contains(id) && !own.lost_directory_ids.contains(id);

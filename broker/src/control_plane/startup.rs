@@ -43,7 +43,6 @@ use crate::state_memory::MemoryLedger;
 use crate::telemetry::Telemetry;
 use crate::{IoQueueId, Now, Sharding};
 
-
 /// Why a broker cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -238,7 +237,7 @@ impl ControlPlane {
                     .filter(|id| !voters.contains(id)),
             );
             voters.extend(later);
-            let timeout_ms = config.values.node_timeouts().quorum_fetch_ms.unwrap_or(0);
+            let timeout_ms = config.timeouts.quorum_fetch_ms.unwrap_or(0);
             Member::follower(MetadataFollower::new(voters).with_timeout_ms(timeout_ms))
         };
         let image = member.image().clone();
@@ -387,7 +386,8 @@ fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), Star
         return Ok(());
     }
     if known.len() > 1 && named.len() > 1 {
-        tracing::warn!(?known,
+        tracing::warn!(
+            ?known,
             ?named,
             "controller.quorum.voters names others than those that vote"
         );

@@ -44,7 +44,7 @@ impl AdminChanges {
     pub fn note(&mut self, cx: &Context, groups: &GroupHost, caller: &Caller, request: &GroupRequest) {
         let resets = || caller.client_id.as_deref().is_some_and(is_admin_client);
         let group_ids = match request {
-            _ if !cx.syncs.is_enabled => return,
+            _ if !cx.config.syncs.is_enabled => return,
             GroupRequest::DeleteGroups(request) => request.groups_names.as_slice(),
             GroupRequest::OffsetDelete(request) => std::slice::from_ref(&request.group_id),
             GroupRequest::AlterShareGroupOffsets(request) => std::slice::from_ref(&request.group_id),

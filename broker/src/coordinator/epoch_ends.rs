@@ -34,7 +34,7 @@ pub(super) type EpochsByLog = BTreeMap<LogKey, i32>;
 /// Whether the offsets of a topic are lowered after a loss. A standby's offsets are the primary's, and its link decides
 /// where the logs end.
 pub(super) fn may_lose_records(cx: &Context, topic: &Topic) -> bool {
-    cx.syncs.is_enabled && !syncs_each_record(cx, topic) && !standby::is_standby(&cx.image)
+    cx.config.syncs.is_enabled && !syncs_each_record(cx, topic) && !standby::is_standby(&cx.image)
 }
 
 /// Whether a log has reached an offset; `None` if that is not known.

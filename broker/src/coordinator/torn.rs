@@ -42,7 +42,7 @@ impl TornTransactions {
         let Some(topic) = cx.image.topic_by_name(name) else {
             return;
         };
-        let has_synced = cx.syncs.is_enabled
+        let has_synced = cx.config.syncs.is_enabled
             && (syncs_each_record(cx, topic) || !topic.partitions.iter().any(is_replicated));
         if has_synced || is_internal(name) {
             return;

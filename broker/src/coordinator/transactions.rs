@@ -15,7 +15,7 @@ use klamm_protocol::{CollectMap, ErrorCode};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::config::{BrokerConfig, MarkerWaitConfig};
+use crate::config::BrokerConfig;
 use crate::connection::Caller;
 use crate::context::{Context, Notification};
 use crate::coordinator::group::{GroupRequest, partition_of_key};
@@ -65,7 +65,6 @@ pub(super) struct TransactionHost {
     /// The tokens of additions that got CONCURRENT_TRANSACTIONS, and are sent again. A coordinator holds only some
     /// additions, and not for long.
     retries: Deadlines<u64>,
-    marker_wait: MarkerWaitConfig,
 }
 
 /// A write, and what it needs of the coordinator.
@@ -93,7 +92,6 @@ impl TransactionHost {
             waiting_writes: BTreeMap::new(),
             next_token: 0,
             retries: Deadlines::default(),
-            marker_wait: MarkerWaitConfig::read(&config.values),
         }
     }
 
@@ -246,7 +244,7 @@ impl TransactionHost {
         let check = PendingCheck {
             write: waiting_write,
             request,
-            retry_until_ms: cx.now.elapsed_ms + self.marker_wait.timeout_ms,
+            retry_until_ms: cx.now.elapsed_ms + cx.config.transactions.marker_timeout_ms,
         };
         self.waiting_writes.insert(token, check);
         self.send_check(cx, token);
@@ -285,7 +283,7 @@ impl TransactionHost {
         token: u64,
         added: TxnPartitionsResult,
     ) {
-        let retry_ms = cx.now.elapsed_ms + self.marker_wait.backoff_ms;
+        let retry_ms = cx.now.elapsed_ms + cx.config.transactions.marker_backoff_ms;
         // A producer that adds partitions itself has already waited, so its records belong to the ended transaction.
         let may_retry = |check: &PendingCheck| !check.request.verify_only && retry_ms < check.retry_until_ms;
         if added.result == Err(ErrorCode::CONCURRENT_TRANSACTIONS)

@@ -45,7 +45,7 @@ impl ConfigRules for SettingRules {
     }
 
     fn is_managed(&self, resource: &ConfigResource, name: &str) -> bool {
-        setting(resource, name).is_some_and(Setting::is_managed)
+        setting(resource, name).is_some_and(|setting| setting.is_managed)
     }
 
     fn default_value(&self, resource: &ConfigResource, name: &str) -> Option<String> {
@@ -143,11 +143,11 @@ impl ConfigRules for SettingRules {
     }
 
     fn quorum_fetch_timeout_ms(&self) -> Option<u64> {
-        self.config.values.node_timeouts().quorum_fetch_ms
+        self.config.timeouts.quorum_fetch_ms
     }
 
     fn quorum_election_timeout_ms(&self) -> Option<u64> {
-        self.config.values.node_timeouts().quorum_election_ms
+        self.config.timeouts.quorum_election_ms
     }
 
     fn leader_balance_ms(&self) -> Option<u64> {

@@ -146,6 +146,8 @@ pub struct PeerCall {
     pub to: Peer,
     /// The connection that carries it.
     pub channel: Channel,
+    /// The number of a pool's connection, if the request goes over that instead.
+    pub pooled_connection: Option<u8>,
     /// The state machine's number for the request, which the reply repeats.
     pub id: u64,
     /// How long the reply may take, connecting included: see [`Channel::carries_records`] and
@@ -179,7 +181,7 @@ impl PeerCall {
     /// other requests, and seldom one with another topic. Markers, checks and share states have a pool each.
     #[inline]
     pub fn side_connection(&self) -> Option<u64> {
-        if let Some(pooled) = PooledConnection::number_in(self.id) {
+        if let Some(pooled) = self.pooled_connection {
             return Some(DEAD_LETTER_CONNECTIONS + u64::from(pooled));
         }
         if let (Channel::Controller, PeerRequest::FollowMetadata(_)) = (self.channel, &self.request) {

@@ -19,7 +19,7 @@ pub(crate) fn verify(response: &mut FetchResponse) {
         if let Some(records) = partition.records.as_ref().filter(|records| !records.is_empty())
             && let Some(batches) = parse(records)
         {
-            partition.replace_records(Records::from_batches(batches));
+            partition.records = Some(Records::from_batches(batches));
         }
     }
 }

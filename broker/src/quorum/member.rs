@@ -260,7 +260,12 @@ impl Member {
             leader_host,
             leader_port,
         });
-        let timeout_ms = cx.timeouts.quorum_request_ms.unwrap_or(0).max(QUORUM_TIMEOUT_MS);
+        let timeout_ms = cx
+            .config
+            .timeouts
+            .quorum_request_ms
+            .unwrap_or(0)
+            .max(QUORUM_TIMEOUT_MS);
         cx.send((peer, Channel::Quorum), timeout_ms, request, about);
     }
 
@@ -346,7 +351,7 @@ impl Member {
         // After a timeout, a node without a vote forgets the controller. The other half of the session is for
         // finding the next one.
         let timeout_ms = (cx.config.cluster.session_ms / 2).clamp(FETCH_TIMEOUT_MS, CONTROLLER_SILENCE_MS);
-        let timeout_ms = timeout_ms.max(cx.timeouts.quorum_fetch_ms.unwrap_or(0));
+        let timeout_ms = timeout_ms.max(cx.config.timeouts.quorum_fetch_ms.unwrap_or(0));
         match controller_at(cx, to) {
             Some(peer) => cx.send(
                 (peer, Channel::Metadata),

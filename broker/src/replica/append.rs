@@ -149,7 +149,7 @@ impl Replicas {
         let now = cx.now;
         partition.append_mirrored(batches, from, start, now.unix_ms, cx.io_queue(partition.io_queue))?;
         // A standby's journal is synced, and must not name a cut whose records a power cut can take.
-        if partition.settled_end.is_some() && cx.syncs.is_enabled {
+        if partition.settled_end.is_some() && cx.config.syncs.is_enabled {
             partition.log.acknowledge_after_sync();
         }
         partition.on_appended(cx, key);

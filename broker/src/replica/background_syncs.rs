@@ -169,7 +169,7 @@ impl SyncQueue {
         }
         // Timers fire a little late, which must not lower the rate.
         let due_us = self.next_sync_us.max(now_ms.saturating_sub(POLL_MS) * 1_000);
-        self.next_sync_us = due_us + 1_000_000 / cx.syncs.background_rate;
+        self.next_sync_us = due_us + 1_000_000 / cx.config.syncs.background_rate;
     }
 }
 
@@ -181,7 +181,7 @@ impl Replicas {
         for (io_queue, queue) in &mut queues {
             while queue.next_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms) {
                 queue.collect_finished(self);
-                if cx.syncs.is_rate_set {
+                if cx.config.syncs.is_rate_set {
                     queue.begin_syncs(cx, self, 1);
                     continue;
                 }
@@ -210,6 +210,6 @@ impl Replicas {
         let age_ms = oldest
             .map(|log| cx.now.elapsed_ms.saturating_sub(log.since_ms).max(1))
             .max();
-        cx.syncs.is_enabled.then_some(age_ms.unwrap_or(0))
+        cx.config.syncs.is_enabled.then_some(age_ms.unwrap_or(0))
     }
 }

@@ -36,7 +36,7 @@ const EMPTY_TRANSACTION: i8 = 0;
 /// Whether a topic has users' schemas, connectors or SQL statements, while syncs are enabled. Such a topic syncs each
 /// record unless it has a `flush.messages` of its own.
 pub(super) fn holds_definitions(cx: &Context, topic: &str) -> bool {
-    cx.syncs.is_enabled && DEFINITION_TOPICS.contains(&topic)
+    cx.config.syncs.is_enabled && DEFINITION_TOPICS.contains(&topic)
 }
 
 /// Whether `flush.messages` is 1 for a topic.
@@ -62,7 +62,7 @@ impl Partition {
     pub(super) fn must_sync(&self, cx: &mut Context, batch: &Batch) -> bool {
         let is_transactional = batch.header().is_transactional();
         match &*self.topic {
-            _ if !cx.syncs.is_enabled => false,
+            _ if !cx.config.syncs.is_enabled => false,
             TRANSACTION_STATE => transaction_states(batch).any(|state| self.must_sync_state(cx, &state)),
             // Offsets do not name the other partitions of their transaction.
             CONSUMER_OFFSETS => {
@@ -74,13 +74,13 @@ impl Partition {
 
     /// Whether transactional batches and markers wait for a sync, because no other replica has them.
     fn syncs_transactions(&self, cx: &Context) -> bool {
-        cx.syncs.is_enabled && !self.is_replicated()
+        cx.config.syncs.is_enabled && !self.is_replicated()
     }
 
     /// Whether records wait for a sync if their producer [confirms them](confirms_to_source). They do unless the
     /// minimum ISR puts them on two nodes. The current ISR proves nothing, as it may shrink before they are committed.
     pub(super) fn syncs_confirmed(&self, cx: &Context) -> bool {
-        cx.syncs.is_enabled && self.in_sync_replicas_min() < 2
+        cx.config.syncs.is_enabled && self.in_sync_replicas_min() < 2
     }
 
     /// Whether markers wait for a sync. A coordinator forgets a completed transaction, so one whose only marker is lost

@@ -365,7 +365,7 @@ impl ReplicaShard {
                 FollowerAppend::Truncated
             }
             ErrorCode::NONE => {
-                let records = data.replace_records(Default::default());
+                let records = data.records.take().unwrap_or_default();
                 partition.leader_replicated_end = replicated_end.unwrap_or(-1);
                 // A compacted log lacks its start only if all replicas have lost it. Up to where, only a probe decides.
                 let is_compacted = replicated_end.is_some() || lacks_expirable;

@@ -24,9 +24,7 @@ impl ReplicaLogState {
 
     /// The state of the replica that has sent this response.
     pub fn read_from(data: &PartitionData) -> ReplicaLogState {
-        let Some(extension) = data.extension() else {
-            return ReplicaLogState::default();
-        };
+        let extension = &data.extension;
         let known = |offset: i64| (offset >= 0).then_some(offset);
         ReplicaLogState {
             replicated_end: known(extension.replicated_end),
@@ -37,14 +35,11 @@ impl ReplicaLogState {
 
     /// Adds the state to a response.
     pub fn write_to(self, data: &mut PartitionData) {
-        if self == ReplicaLogState::default() {
-            return;
-        }
-        let mut extension = PartitionExtension::default();
-        extension.replicated_end = self.replicated_end.unwrap_or(-1);
-        extension.lacks_expirable = self.lacks_expirable;
-        extension.lost_end = self.lost_end.unwrap_or(-1);
-        data.set_extension(extension);
+        data.extension = PartitionExtension {
+            replicated_end: self.replicated_end.unwrap_or(-1),
+            lacks_expirable: self.lacks_expirable,
+            lost_end: self.lost_end.unwrap_or(-1),
+        };
     }
 }
 
@@ -68,7 +63,7 @@ mod tests {
         batch.append(1, None, Some(b"value"));
         let mut data = PartitionData::default();
         state.write_to(&mut data);
-        data.replace_records(batch.finish().to_bytes().into());
+        data.records = Some(batch.finish().to_bytes().into());
         let mut sent = FetchResponse::default();
         sent.responses.resize_with(1, Default::default);
         sent.responses[0].partitions.push(data);
@@ -76,6 +71,15 @@ mod tests {
         let mut out = Encoder::new();
         sent.encode(&mut out, 17).unwrap();
         let bytes = out.finish_contiguous();
+        // Tag 20,000 and its 24 bytes, as 0.6.0 reads them: three tagged fields.
+        let tagged = [
+            &[0xa0, 0x9c, 0x01, 24, 3][..],
+            &[0, 8, 0, 0, 0, 0, 0, 0, 0, 70],
+            &[1, 1, 1],
+            &[2, 8, 0, 0, 0, 0, 0, 0, 0, 0],
+        ]
+        .concat();
+        assert!(bytes.windows(tagged.len()).any(|window| window == tagged));
         let mut received = FetchResponse::decode(&mut Decoder::new(bytes), 17).unwrap();
         verify(&mut received);
         assert_eq!(received, sent);

@@ -154,7 +154,7 @@ impl Partition {
     /// Called after an append. Counts new producers, schedules a background sync, and one for `flush.ms`.
     pub(super) fn on_appended(&mut self, cx: &mut Context, key: LogKey) {
         self.charge_producers(cx);
-        if cx.syncs.is_enabled
+        if cx.config.syncs.is_enabled
             && !self.config.sync_before_acknowledging()
             && !std::mem::replace(&mut self.background_sync.is_queued, true)
         {

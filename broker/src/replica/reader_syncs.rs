@@ -65,7 +65,7 @@ impl ReplicaShard {
             Some(id) if standby::is_link_id(id) => self
                 .replica(&key)
                 .is_ok_and(|partition| partition.syncs_confirmed(cx)),
-            Some(id) => cx.syncs.is_enabled && SYNCED_READERS.contains(&id),
+            Some(id) => cx.config.syncs.is_enabled && SYNCED_READERS.contains(&id),
             None => false,
         }
     }
@@ -98,7 +98,7 @@ impl Replicas {
                     partition
                         .log
                         .flush_to(partition.sync_awaited_end, cx.io_queue(partition.io_queue));
-                    let interval_us = 1_000_000 / RATE_FACTOR / cx.syncs.background_rate;
+                    let interval_us = 1_000_000 / RATE_FACTOR / cx.config.syncs.background_rate;
                     logs.spent_until_us = logs.spent_until_us.max(now_ms * 1_000) + interval_us;
                 }
             }

@@ -336,8 +336,8 @@ fn a_follower_is_warned_of_missed_tombstones_before_its_epoch_is_known() {
     let is_warned = [-1, 2].map(|replica_id| {
         request.replica_state.replica_id = replica_id;
         fetched(harness.ask(15, &request)).responses[0].partitions[0]
-            .extension()
-            .is_some_and(|extension| extension.lacks_expirable)
+            .extension
+            .lacks_expirable
     });
     assert_eq!(is_warned, [false, true]);
 }

@@ -16,7 +16,7 @@ use super::{Harness, batch, expect_response};
 use crate::config::setting::{AllowedValues, Setting, SettingType, Support, UpdateMode};
 use crate::config::{
     Assignment, BrokerConfig, CONSUMER, ClientMetricsConfig, DeadLetterRules, GroupTimes, Origin, SHARE,
-    STREAMS, ShareRules, StreamsRules, TopicConfig, Values, load, misfits, table,
+    STREAMS, ShareRules, StreamsRules, TopicConfig, Values, invalid_settings, load, table,
 };
 use crate::coordinator::group::GroupCoordinatorConfig;
 
@@ -220,7 +220,7 @@ fn an_invalid_stored_value_is_reported_and_the_default_applies() {
             let layer = one(setting.name, &value);
             let changed = config.with_dynamic(&layer, &BTreeMap::new());
             read_all(&changed);
-            let told = misfits(&layer, table::broker_setting);
+            let told = invalid_settings(&layer, table::broker_setting);
             assert_eq!(told.is_empty(), setting.check(&value).is_ok());
             let is_left_out = !told.is_empty() || setting.dynamic == UpdateMode::ReadOnly;
             assert_eq!(changed.values.set(setting.name).is_none(), is_left_out);
@@ -230,12 +230,12 @@ fn an_invalid_stored_value_is_reported_and_the_default_applies() {
         for value in values_around(setting) {
             let layer = one(setting.name, &value);
             let changed = config.topic(&layer);
-            if !misfits(&layer, table::topic_setting).is_empty() {
+            if !invalid_settings(&layer, table::topic_setting).is_empty() {
                 assert_eq!(changed, config.topic_defaults, "{} = {value:?}", setting.name);
             }
         }
     }
-    let told = misfits(&one("log.roll.ms", "-1"), table::broker_setting);
+    let told = invalid_settings(&one("log.roll.ms", "-1"), table::broker_setting);
     assert_eq!(
         told,
         [
@@ -448,14 +448,7 @@ const EVERYTHING_ON: &[(&str, &str)] = &[
 fn a_served_setting_of_the_broker_is_read_at_the_start_and_a_dynamic_one_after_each_change() {
     let assignments = EVERYTHING_ON.iter().map(|(name, value)| assignment(name, value));
     let config = load(&assignments.collect::<Vec<_>>(), None).unwrap().config;
-    let at_start = Values::names_read_by(|| {
-        (
-            BrokerConfig::from_values(config.values.clone(), None),
-            crate::config::MarkerWaitConfig::read(&config.values),
-            config.values.node_timeouts(),
-            crate::config::SyncConfig::read(&config.values),
-        )
-    });
+    let at_start = Values::names_read_by(|| BrokerConfig::from_values(config.values.clone(), None));
     let after_change = Values::names_read_by(|| config.with_dynamic(&BTreeMap::new(), &BTreeMap::new()));
     let is_read = |setting: &Setting| match setting.dynamic {
         UpdateMode::ReadOnly => at_start.contains(setting.name),
@@ -467,10 +460,7 @@ fn a_served_setting_of_the_broker_is_read_at_the_start_and_a_dynamic_one_after_e
         .collect();
     let known: BTreeSet<&str> = NOT_IN_BROKER_CONFIG.iter().copied().collect();
     let (forgotten, outdated) = (&unread - &known, &known - &unread);
-    assert!(
-        forgotten.is_empty(),
-        "none of the structs above reads {forgotten:?}"
-    );
+    assert!(forgotten.is_empty(), "BrokerConfig does not read {forgotten:?}");
     assert!(
         outdated.is_empty(),
         "remove from NOT_IN_BROKER_CONFIG: {outdated:?}"

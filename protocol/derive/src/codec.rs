@@ -20,8 +20,7 @@ pub fn decode(declaration: &Declaration) -> TokenStream {
         }
     });
     let tagged = declaration.tagged_fields();
-    let extension_tag = declaration.extension_tag.as_slice();
-    let tags = if tagged.is_empty() && extension_tag.is_empty() {
+    let tags = if tagged.is_empty() {
         quote!(if flexible {
             input.skip_tags()?;
         })
@@ -40,7 +39,6 @@ pub fn decode(declaration: &Declaration) -> TokenStream {
                     let (tag, end) = input.tag()?;
                     match tag {
                         #(#arms)*
-                        #(#extension_tag => extension = Some(::klamm_protocol::Struct::decode(input, version, true)?),)*
                         _ => input.skip_to(end),
                     }
                     input.end_tag(tag, end)?;
@@ -50,20 +48,7 @@ pub fn decode(declaration: &Declaration) -> TokenStream {
     };
     let idents = declaration.fields.iter().map(|f| &f.ident);
     let variables = declaration.fields.iter().map(variable);
-    let decoded = quote!(Self { #(#idents: #variables),* });
-    if extension_tag.is_empty() {
-        return quote!(#(#reads)* #tags Ok(#decoded));
-    }
-    quote! {
-        #(#reads)*
-        let mut extension = None;
-        #tags
-        let mut decoded = #decoded;
-        if let Some(extension) = extension {
-            decoded.set_extension(extension);
-        }
-        Ok(decoded)
-    }
+    quote!(#(#reads)* #tags Ok(Self { #(#idents: #variables),* }))
 }
 
 /// The variable for a field during decoding, since a field may be called `version` or `input`.
@@ -88,13 +73,7 @@ pub fn encode(declaration: &Declaration) -> TokenStream {
         quote!(#plain #refuse)
     });
     let tagged = declaration.tagged_fields();
-    let extension_tag = declaration.extension_tag.as_slice();
-    let count_extension = declaration.extension_tag.map(|_| {
-        quote!(if self.extension().is_some() {
-            count += 1;
-        })
-    });
-    let tags = if tagged.is_empty() && extension_tag.is_empty() {
+    let tags = if tagged.is_empty() {
         quote!(if flexible {
             out.unsigned_varint(0);
         })
@@ -124,12 +103,8 @@ pub fn encode(declaration: &Declaration) -> TokenStream {
             if flexible {
                 let mut count = 0;
                 #(if #conditions { count += 1; })*
-                #count_extension
                 out.unsigned_varint(count);
                 #(#fields)*
-                #(if let Some(extension) = self.extension() {
-                    out.tagged(#extension_tag, |out| ::klamm_protocol::Struct::encode(extension, out, version, true))?;
-                })*
             }
         }
     };

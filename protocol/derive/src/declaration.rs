@@ -12,8 +12,6 @@ pub struct Declaration {
     pub name: Ident,
     pub doc: String,
     pub fields: Vec<Field>,
-    /// The tag of the struct's extension, if it has one.
-    pub extension_tag: Option<u32>,
 }
 
 /// The attributes that only whole messages have.
@@ -129,7 +127,6 @@ impl Declaration {
             name: input.ident.clone(),
             doc: doc_of(&input.attrs),
             fields,
-            extension_tag: extension_tag_of(&input.attrs)?,
         })
     }
 
@@ -307,17 +304,6 @@ fn argument<'a>(ty: &'a syn::Type, outer: &str) -> Option<&'a syn::Type> {
     match arguments.args.first()? {
         GenericArgument::Type(inner) => Some(inner),
         _ => None,
-    }
-}
-
-/// The tag in `#[extension(TAG)]`.
-fn extension_tag_of(attributes: &[Attribute]) -> Result<Option<u32>> {
-    let Some(attribute) = attributes.iter().find(|a| a.path().is_ident("extension")) else {
-        return Ok(None);
-    };
-    match attribute.parse_args::<LitInt>()?.base10_parse()? {
-        tag @ OWN_TAGS.. => Ok(Some(tag)),
-        _ => Err(Error::new_spanned(attribute, "Kafka may come to use this tag")),
     }
 }
 

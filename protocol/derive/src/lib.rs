@@ -26,7 +26,7 @@ pub fn derive_message(input: TokenStream) -> TokenStream {
 }
 
 /// A part of a message.
-#[proc_macro_derive(Struct, attributes(field, extension))]
+#[proc_macro_derive(Struct, attributes(field))]
 pub fn derive_struct(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
     let output = Declaration::of_struct(&input).map(|declaration| expand(&declaration));

@@ -1,7 +1,6 @@
 //! Fetch: reads record batches, for consumers and for followers.
 
 use crate::derive::{Message, Struct};
-pub use crate::fetch_extension::PartitionExtension;
 use crate::{ErrorCode, Records, Str, Uuid};
 
 /// Asks for records from given offsets on.
@@ -161,7 +160,6 @@ pub struct FetchableTopicResponse {
 
 /// A partition's response.
 #[derive(Clone, Debug, PartialEq, Struct)]
-#[extension(20_000)]
 pub struct PartitionData {
     /// The partition.
     pub partition_index: i32,
@@ -194,27 +192,24 @@ pub struct PartitionData {
     /// null: librdkafka takes null for a protocol failure.
     #[field(nullable = "0+")]
     pub records: Option<Records>,
+    /// The fields that only Klamm's replicas send to each other.
+    #[field(versions = "12+", tag = 20_000, tagged = "12+", ignorable, own)]
+    pub extension: PartitionExtension,
 }
 
-impl PartitionData {
-    /// The fields that only Klamm's replicas send to each other.
-    pub fn extension(&self) -> Option<&PartitionExtension> {
-        self.records.as_ref()?.extension.as_deref()
-    }
-
-    /// Sets those fields. They are kept inside `records`, so change that only with
-    /// [`replace_records`](Self::replace_records) afterwards.
-    pub fn set_extension(&mut self, extension: PartitionExtension) {
-        self.records.get_or_insert_default().extension = Some(Box::new(extension));
-    }
-
-    /// Replaces the records, and keeps the extension. Returns the previous records.
-    pub fn replace_records(&mut self, mut records: Records) -> Records {
-        let mut previous = self.records.take().unwrap_or_default();
-        records.extension = previous.extension.take();
-        self.records = Some(records);
-        previous
-    }
+/// What a replica tells another one about its log, beyond Kafka's fields. A replica skips the tags that it does not
+/// know.
+#[derive(Clone, Debug, PartialEq, Struct)]
+pub struct PartitionExtension {
+    /// In a compacted log, the end of what every replica has; -1 when unknown.
+    #[field(tag = 0, tagged = "0+", default = "-1")]
+    pub replicated_end: i64,
+    /// Whether compaction may have removed tombstones that the fetching replica still needs.
+    #[field(tag = 1, tagged = "0+")]
+    pub lacks_expirable: bool,
+    /// If the log lacks its oldest segments, the end of the records that no replica has; otherwise -1.
+    #[field(tag = 2, tagged = "0+", default = "-1")]
+    pub lost_end: i64,
 }
 
 /// The end of a leader epoch.

@@ -277,6 +277,7 @@ mod tests {
         run.hosts[from].send_to_peer(PeerCall {
             to,
             channel,
+            pooled_connection: None,
             id,
             timeout_ms: TIMEOUT_MS,
             request,

@@ -116,7 +116,7 @@ impl RepairRead {
         if records.is_none() {
             data.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
         }
-        data.replace_records(records.unwrap_or_default());
+        data.records = Some(records.unwrap_or_default());
         FetchResponse {
             responses: vec![FetchableTopicResponse {
                 topic_id: key.topic_id.0,

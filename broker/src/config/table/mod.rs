@@ -44,35 +44,6 @@ pub const GROUP: &[Setting] = group::SETTINGS;
 /// The settings of a subscription to clients' metrics.
 pub const CLIENT_METRICS: &[Setting] = client_metrics::SETTINGS;
 
-/// The settings in which Klamm keeps its own state. [`Setting`] is released, so a row cannot get a field for this mark.
-const MANAGED: &[&str] = &[
-    "klamm.cluster.safe.defaults",
-    "klamm.drained.brokers",
-    "klamm.mirror.rewind",
-    "klamm.mirror.settled",
-    "klamm.mirror.source",
-    "klamm.mirror.table",
-    "klamm.retired.directories",
-    "klamm.standby",
-    "klamm.standby.assumed",
-    "klamm.standby.confirmed",
-    "klamm.standby.drill",
-    "klamm.standby.generation",
-    "klamm.standby.link",
-    "klamm.standby.link.probe",
-    "klamm.standby.link.probe.result",
-    "klamm.standby.peer",
-    "klamm.standby.switch.step",
-];
-
-impl Setting {
-    /// Whether Klamm keeps its own state in it. Only a request that names such a setting changes it: a request or a tool that
-    /// replaces all settings keeps it.
-    pub fn is_managed(&self) -> bool {
-        MANAGED.contains(&self.name)
-    }
-}
-
 /// All of the broker's settings, section by section.
 pub fn broker_settings() -> impl Iterator<Item = &'static Setting> {
     BROKER.iter().flat_map(|(_, settings)| settings.iter())
@@ -150,19 +121,16 @@ mod tests {
     fn what_klamm_sets_itself_is_marked_as_managed() {
         for setting in broker_settings().chain(TOPIC).chain(GROUP) {
             assert!(
-                setting.is_managed() || !setting.doc.starts_with("Set by "),
+                setting.is_managed || !setting.doc.starts_with("Set by "),
                 "{}",
                 setting.name
             );
         }
         for setting in TOPIC {
             assert_eq!(
-                setting.is_managed(),
+                setting.is_managed,
                 klamm_protocol::standby::is_mirror_setting(setting.name)
             );
-        }
-        for name in MANAGED {
-            assert!(broker_setting(name).or(topic_setting(name)).is_some(), "{name}");
         }
     }
 

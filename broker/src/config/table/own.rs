@@ -59,29 +59,29 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
          other nodes have to start with empty directories.",
     ),
-    boolean("klamm.cluster.safe.defaults", "false").cluster_wide().doc(
+    boolean("klamm.cluster.safe.defaults", "false").managed().cluster_wide().doc(
         "Whether default.replication.factor is 3 and min.insync.replicas is 2 for three or more replicas, where they are not set. \
          A cluster that is formed with three or more voters switches it on for all brokers, unless it is set.",
     ),
-    list("klamm.retired.directories", "").cluster_wide().doc(
+    list("klamm.retired.directories", "").managed().cluster_wide().doc(
         "Ids of the log directories of voters that `klamm cluster recover` has given up. A node with one of them is refused. \
          Only the value that is set for all brokers while they run counts.",
     ),
-    boolean("klamm.standby", "false").cluster_wide().doc(
+    boolean("klamm.standby", "false").managed().cluster_wide().doc(
         "Set by klamm standby: whether the cluster is read-only, and its groups, connectors, queries and tables are paused. \
          Only the value that is set for all brokers while they run counts.",
     ),
-    boolean("klamm.standby.assumed", "false").cluster_wide().doc("Set by a primary whose wait for klamm.standby.confirmed has timed out."),
+    boolean("klamm.standby.assumed", "false").managed().cluster_wide().doc("Set by a primary whose wait for klamm.standby.confirmed has timed out."),
     long("klamm.standby.compaction.delay.ms", "3000").at_least(0).cluster_wide().doc("In a primary with a standby, compaction spares the records of this last time, so that the standby can copy them first."),
-    boolean("klamm.standby.confirmed", "true").cluster_wide().doc("A primary with a standby sets this to false when it starts. Its connectors and tables wait until the standby, a running broker or you set it to true for all brokers."),
-    string_or_null("klamm.standby.drill").words(&["preparing", "open", "discarding"]).cluster_wide().doc("Set by klamm standby: whether a drill has opened the standby for test clients, or discards their writes."),
-    long("klamm.standby.generation", "0").at_least(0).cluster_wide().doc("Set by klamm standby: a number that rises with each failover and drill."),
-    password("klamm.standby.link").cluster_wide().doc("Set by klamm standby: the addresses and logins of both clusters."),
-    password("klamm.standby.link.probe").cluster_wide().doc("Set by klamm standby: a request to try the way from the primary to its standby."),
-    string_or_null("klamm.standby.link.probe.result").cluster_wide().doc("Set by klamm standby: whether the primary has reached its standby."),
-    string_or_null("klamm.standby.peer").cluster_wide().doc("Set by klamm standby: the id of the other cluster."),
+    boolean("klamm.standby.confirmed", "true").managed().cluster_wide().doc("A primary with a standby sets this to false when it starts. Its connectors and tables wait until the standby, a running broker or you set it to true for all brokers."),
+    string_or_null("klamm.standby.drill").managed().words(&["preparing", "open", "discarding"]).cluster_wide().doc("Set by klamm standby: whether a drill has opened the standby for test clients, or discards their writes."),
+    long("klamm.standby.generation", "0").managed().at_least(0).cluster_wide().doc("Set by klamm standby: a number that rises with each failover and drill."),
+    password("klamm.standby.link").managed().cluster_wide().doc("Set by klamm standby: the addresses and logins of both clusters."),
+    password("klamm.standby.link.probe").managed().cluster_wide().doc("Set by klamm standby: a request to try the way from the primary to its standby."),
+    string_or_null("klamm.standby.link.probe.result").managed().cluster_wide().doc("Set by klamm standby: whether the primary has reached its standby."),
+    string_or_null("klamm.standby.peer").managed().cluster_wide().doc("Set by klamm standby: the id of the other cluster."),
     long("klamm.standby.short.outage.ms", "300000").at_least(0).doc("After an outage shorter than this, a primary waits at most this long for klamm.standby.confirmed. After a longer one, it waits without a limit."),
-    long("klamm.standby.switch.step", "0").at_least(0).cluster_wide().doc("Set by klamm standby: the last step of the link in its primary. A late step has no effect, and a primary without the last one is not followed."),
+    long("klamm.standby.switch.step", "0").managed().at_least(0).cluster_wide().doc("Set by klamm standby: the last step of the link in its primary. A late step has no effect, and a primary without the last one is not followed."),
     boolean("klamm.balance.enable", "false").cluster_wide().doc(
         "Whether the cluster moves replicas by itself, so that racks, bytes and leaders are balanced. `klamm cluster \
          balance` shows what would move.",
@@ -90,7 +90,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .between(1_000, 86_400_000)
         .cluster_wide()
         .doc("How often the balance is checked, in milliseconds."),
-    list("klamm.drained.brokers", "").node_ids().cluster_wide().doc(
+    list("klamm.drained.brokers", "").managed().node_ids().cluster_wide().doc(
         "Ids of brokers that get no new replicas, and that balancing empties. `klamm cluster drain` adds to it. Only the \
          value that is set for all brokers while they run counts.",
     ),

@@ -88,15 +88,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         .inert(reason::METADATA)
         .internal()
         .doc("Segment size in tests, in bytes."),
-    string_or_null("klamm.mirror.rewind")
+    string_or_null("klamm.mirror.rewind").managed()
         .doc("Set by a failover: the offsets at which it has ended the partitions, for replicas that were down."),
-    string_or_null("klamm.mirror.settled")
+    string_or_null("klamm.mirror.settled").managed()
         .doc("Set by the link of a standby: the offsets up to which the partitions may be compacted and tiered."),
-    string_or_null("klamm.mirror.source").doc(
+    string_or_null("klamm.mirror.source").managed().doc(
         "Set by klamm mirror: the ids of the cluster and of the topic that this one is a mirror of. While it is set, the \
          topic takes no records from producers. klamm mirror --switch removes it.",
     ),
-    string_or_null("klamm.mirror.table")
+    string_or_null("klamm.mirror.table").managed()
         .doc("Set by klamm restore: the Iceberg table of a deleted topic, which this topic continues."),
     string_or_null("klamm.table").words(&["append", "upsert", "off"]).doc(
         "Keeps the topic as an Iceberg table: append has a row for each record, upsert the latest row of each key.",

@@ -38,7 +38,7 @@ pub(super) fn trim_to(response: &mut FetchResponse, max_bytes: usize) {
         let partition_bytes = partition.records.as_ref().map_or(0, Records::len);
         match bytes == 0 || bytes + partition_bytes <= max_bytes {
             true => bytes += partition_bytes,
-            false => drop(partition.replace_records(Records::default())),
+            false => partition.records = Some(Records::default()),
         }
     }
 }

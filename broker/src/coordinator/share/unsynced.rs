@@ -41,7 +41,7 @@ impl HeldStateWrites {
                 topic_id: TopicId(state_key.topic_id),
                 partition: state_key.partition,
             };
-            if cx.syncs.is_enabled
+            if cx.config.syncs.is_enabled
                 && let Some(end) = covered_end(replicas, key, request)
                 && let Some(level) = replicas.shard_of_mut(&key).sync_to(cx, key, end)
             {

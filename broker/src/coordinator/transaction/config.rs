@@ -1,7 +1,7 @@
 //! The settings that the transaction coordinator reads.
 
 use super::memory::TransactionMemory;
-use crate::config::{BrokerConfig, MarkerWaitConfig};
+use crate::config::BrokerConfig;
 
 /// Settings of the transaction coordinator, each with its name in Kafka.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ impl From<&BrokerConfig> for TransactionsConfig {
         TransactionsConfig {
             partitions: transactions.topic_num_partitions,
             timeout_max_ms: transactions.max_timeout_ms,
-            marker_wait_ms: MarkerWaitConfig::read(&broker.values).timeout_ms,
+            marker_wait_ms: broker.transactions.marker_timeout_ms,
             time_out_interval_ms: transactions.time_out_interval_ms,
             id_expiration_ms: transactions.id_expiration_ms,
             expire_interval_ms: transactions.expire_interval_ms,

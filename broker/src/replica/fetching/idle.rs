@@ -9,7 +9,7 @@ use crate::replica::idle_followers::{USUAL_WAIT_MS, idle_wait_ms_max};
 pub(super) fn idle_wait_ms(cx: &Context) -> Option<u64> {
     // The timeout does not grow with the wait, so that a silent leader is noticed as early as ever.
     let wait_ms = idle_wait_ms_max(cx).min(response_timeout_ms(cx) / 2);
-    (cx.timeouts.replica_wait_ms.is_none() && wait_ms > USUAL_WAIT_MS).then_some(wait_ms)
+    (cx.config.timeouts.replica_wait_ms.is_none() && wait_ms > USUAL_WAIT_MS).then_some(wait_ms)
 }
 
 impl ReplicaFetcher {

@@ -450,7 +450,11 @@ impl FetchSender<'_> {
 
 /// How long no byte of a response may arrive.
 pub(super) fn response_timeout_ms(cx: &Context) -> u64 {
-    let silence_ms = cx.timeouts.replica_socket_ms.unwrap_or(RESPONSE_TIMEOUT_MS);
+    let silence_ms = cx
+        .config
+        .timeouts
+        .replica_socket_ms
+        .unwrap_or(RESPONSE_TIMEOUT_MS);
     u64::from(cx.config.cluster.fetch.wait_ms.unsigned_abs()) + silence_ms
 }
 

@@ -78,7 +78,12 @@ pub(in crate::replica) fn fetched_batches(
     reply: Result<PeerResponse, ConnectionError>,
 ) -> Option<(PartitionData, Vec<Batch>)> {
     let mut data = partition_data(reply)?;
-    let batches = Batches::new(data.replace_records(Default::default()).to_bytes());
+    let batches = Batches::new(
+        data.records
+            .replace(Default::default())
+            .unwrap_or_default()
+            .to_bytes(),
+    );
     Some((data, batches.collect::<Result<_, _>>().ok()?))
 }
 

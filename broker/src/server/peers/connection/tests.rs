@@ -67,6 +67,7 @@ fn fetch(channel: Channel, id: u64) -> PeerCall {
             port: 1,
         },
         channel,
+        pooled_connection: None,
         id,
         timeout_ms: 0,
         request: PeerRequest::Fetch(FetchRequest::default()),
