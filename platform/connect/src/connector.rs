@@ -405,8 +405,6 @@ pub trait Sink: Sized + Send + 'static {
     const SETTINGS: &'static [Setting];
     /// Rules for the Java connector's settings that are not in [`Sink::SETTINGS`]. By default, any setting is accepted.
     const NAMES: &'static [NameRule] = ANY;
-    /// Whether it handles [big numbers](crate::data::Value::as_big_number). Otherwise it gets the nearest `Float`.
-    const TAKES_BIG_NUMBERS: bool = false;
     /// For the built-in sinks: whether it handles the times that transformations put into a map without a schema.
     /// Otherwise it gets their numbers.
     const TAKES_BARE_TIMES: bool = false;
@@ -475,26 +473,10 @@ pub trait Sink: Sized + Send + 'static {
         batch: Option<&Batch>,
     ) -> impl Future<Output = Result<(), ConnectError>> + Send;
 
-    /// The worker calls this in place of [`Sink::put`]. A task that has stalled may have lost its partitions, and its
-    /// records would then overwrite newer ones. By default, `confirmation` is awaited before the write. A sink with
-    /// transactions awaits it just before its commit, while it holds the locks that the next owner needs.
-    ///
-    /// # Errors
-    /// Those of `confirmation`, and then nothing is written; those of [`Sink::put`].
-    fn put_confirmed(
-        &mut self,
-        records: &[Record],
-        batch: Option<&Batch>,
-        confirmation: Confirmation<'_>,
-    ) -> impl Future<Output = Result<(), ConnectError>> + Send {
-        async move {
-            confirmation.await?;
-            self.put(records, batch).await
-        }
-    }
-
-    /// The worker calls this in place of [`Sink::put_confirmed`]. It suits a sink that sends several requests for the
-    /// records, or whose system accepts and refuses each record by itself.
+    /// The worker calls this in place of [`Sink::put`]. A task that has stalled may have lost its partitions, and its records
+    /// would then overwrite newer ones. So by default, it asks `task` for a confirmation first. A sink with transactions
+    /// asks just before its commit, while it holds the locks that the next owner needs. A sink whose system accepts and
+    /// refuses each record by itself tells `task` about those.
     ///
     /// # Errors
     /// Those of `task`, and those of [`Sink::put`].
@@ -504,7 +486,10 @@ pub trait Sink: Sized + Send + 'static {
         records: &[Record],
         batch: Option<&Batch>,
     ) -> impl Future<Output = Result<(), ConnectError>> + Send {
-        self.put_confirmed(records, batch, task.confirm())
+        async move {
+            task.confirm().await?;
+            self.put(records, batch).await
+        }
     }
 }
 

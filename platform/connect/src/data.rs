@@ -1,6 +1,6 @@
 //! Connect's data model: values with schemas, and records.
 
-pub use klamm_formats::data::{Data, Field, Kind, Schema, Value, logical};
+pub use klamm_formats::data::{Data, Field, Kind, Schema, TimeKind, Value, logical};
 use klamm_protocol::Str;
 
 /// A record between a source and a topic, or between a topic and a sink.
@@ -20,6 +20,29 @@ pub struct Record {
     pub headers: Vec<(Str, Data)>,
     /// The timestamp, in milliseconds since 1970.
     pub timestamp_ms: Option<i64>,
+    /// If a source sets it, the worker acts on this, and writes nothing to the topic.
+    pub notice: Option<Box<SourceNotice>>,
+}
+
+/// What a source tells the worker about a topic, at a place among that topic's records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceNotice {
+    /// It cannot convert the row that this text names, and goes on with the next. `errors.tolerance` decides, as about
+    /// a record that a converter refuses.
+    BadRow(String),
+    /// Its table has lost rows for which the topic gets no delete record. The text says what has happened, as a clause.
+    StaleRows(String),
+}
+
+impl SourceNotice {
+    /// The record that carries it.
+    pub fn for_topic(self, topic: Str) -> Record {
+        Record {
+            topic,
+            notice: Some(Box::new(self)),
+            ..Record::default()
+        }
+    }
 }
 
 /// The memory of a record without its texts and bytes. An array's item takes far more than its text in a database's row.
@@ -41,7 +64,7 @@ pub(crate) fn structure_bytes(record: &Record) -> usize {
     size_of::<Record>() + nested_bytes(&record.key.value) + nested_bytes(&record.value.value)
 }
 
-/// Rounds a [big number](Value::as_big_number) for a destination that is a float; `None` for other values, and beyond
+/// Rounds a [big number](Value::BigNumber) for a destination that is a float; `None` for other values, and beyond
 /// the range of a double.
 pub(crate) fn nearest_double(value: &Value) -> Option<f64> {
     value
@@ -51,65 +74,33 @@ pub(crate) fn nearest_double(value: &Value) -> Option<f64> {
         .filter(|number: &f64| number.is_finite())
 }
 
-/// Replaces all big numbers in a record by floats, for a sink that does not know them.
-pub(crate) fn round_big_numbers(record: &mut Record) {
-    /// Replaces the big numbers in a value by the nearest floats, also inside arrays and map values.
-    fn round(value: &mut Value) {
-        if let Some(number) = value.as_big_number().and_then(|text| text.parse().ok()) {
-            *value = Value::Float(number);
-        }
-        match value {
-            Value::Array(items) => items.iter_mut().for_each(round),
-            Value::Map(entries) => entries.iter_mut().for_each(|(_, value)| round(value)),
-            _ => {}
-        }
-    }
-    let headers = record.headers.iter_mut().map(|(_, data)| data);
-    for data in headers.chain([&mut record.key, &mut record.value]) {
-        if data.schema.is_none() {
-            round(&mut data.value);
-        }
-    }
+/// The logical type whose number counts the same as that of a [`Value::Time`].
+pub(crate) fn time_schema(kind: TimeKind) -> Schema {
+    let schema = match kind {
+        TimeKind::Date => Schema::logical(Kind::Int32, logical::DATE),
+        TimeKind::TimeOfDay => Schema::logical(Kind::Int32, logical::TIME),
+        TimeKind::Timestamp => Schema::logical(Kind::Int64, logical::TIMESTAMP),
+    };
+    schema.optional(true)
 }
 
-/// A *bare time*: a Date, Time or Timestamp in a record without a schema, for which Java has `java.util.Date`.
-///
-/// Like a big number, it is a struct with a tag, here the name of its logical type. Only transformations make one, and
-/// [`settle_times`] removes it for all that do not know it.
-pub(crate) fn bare_time(logical_name: &'static str, number: i64) -> Value {
-    Value::Struct(vec![
-        Value::String(Str::from_static(logical_name)),
-        Value::Int(number),
-    ])
-}
-
-/// A [bare time](bare_time) as a number with its schema; `None` for other values.
+/// A [`Value::Time`] as a number with its schema; `None` for other values.
 pub(crate) fn typed_time(value: &Value) -> Option<Data> {
-    let Value::Struct(fields) = value else { return None };
-    let [Value::String(name), number @ Value::Int(_)] = &fields[..] else {
+    let Value::Time(kind, number) = value else {
         return None;
     };
-    let kind = match name.as_str() {
-        logical::DATE | logical::TIME => Kind::Int32,
-        logical::TIMESTAMP => Kind::Int64,
-        _ => return None,
-    };
-    let schema = Schema::logical(kind, name).optional(true);
-    Some(Data::new(schema.into(), number.clone()))
+    Some(Data::new(time_schema(*kind).into(), Value::Int(*number)))
 }
 
-/// Replaces the bare times in a record by their numbers. With `keeps_types`, a whole key or value gets its schema, and
+/// Replaces each [`Value::Time`] in a record by its number. With `keeps_types`, a whole key or value gets its schema, and
 /// the entries of its outermost map stay as they are. A header always gets its schema.
 pub(crate) fn settle_times(record: &mut Record, keeps_types: bool) {
     fn to_numbers(value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(to_numbers),
             Value::Map(entries) => entries.iter_mut().for_each(|(_, value)| to_numbers(value)),
-            _ => {
-                if let Some(time) = typed_time(value) {
-                    *value = time.value;
-                }
-            }
+            Value::Time(_, number) => *value = Value::Int(*number),
+            _ => {}
         }
     }
     let headers = record.headers.iter_mut().map(|(_, data)| (data, true));
@@ -122,7 +113,7 @@ pub(crate) fn settle_times(record: &mut Record, keeps_types: bool) {
             (_, Value::Map(entries)) if keeps_types && !is_header => {
                 let others = entries
                     .iter_mut()
-                    .filter(|(_, value)| !matches!(value, Value::Struct(_)));
+                    .filter(|(_, value)| !matches!(value, Value::Time(..)));
                 others.for_each(|(_, value)| to_numbers(value));
             }
             (_, value) => to_numbers(value),
@@ -133,7 +124,6 @@ pub(crate) fn settle_times(record: &mut Record, keeps_types: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::convert::json::read_schemaless;
 
     #[test]
     fn the_structure_of_a_record_has_the_items_of_its_nested_arrays() {
@@ -143,18 +133,5 @@ mod tests {
         };
         let empty_bytes = structure_bytes(&Record::default());
         assert_eq!(structure_bytes(&record) - empty_bytes, 1001 * size_of::<Value>());
-    }
-
-    #[test]
-    fn a_sink_without_big_numbers_gets_floats_at_any_depth() {
-        let json = |text: &str| Data::bare(read_schemaless(text.as_bytes()).unwrap());
-        let mut record = Record {
-            key: json("10000000000000000001"),
-            value: json(r#"{"a": [0.10000000000000001, 7]}"#),
-            ..Record::default()
-        };
-        round_big_numbers(&mut record);
-        assert_eq!(record.key.value, Value::Float(1e19));
-        assert_eq!(record.value, json(r#"{"a": [0.1, 7]}"#));
     }
 }

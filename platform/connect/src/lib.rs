@@ -7,7 +7,6 @@
 //!
 //! This crate does not depend on the broker: it works with any Kafka.
 
-mod bad_row;
 mod cdc;
 pub mod connector;
 pub mod convert;

@@ -10,34 +10,18 @@ use klamm_client::{Admin, Cluster, Error, Producer};
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::json;
 
-use crate::data::{Data, Record, Value};
+use crate::data::{Record, SourceNotice};
 
 /// The beginning of each warning of a sink about its destination.
 pub const DESTINATION_DIFFERS: &str = "the destination may differ from its source";
 
-const HEADER: Str = Str::from_static("__klamm.stale.rows");
-
 const TABLES_TOPIC: Str = Str::from_static("_klamm-tables");
 
-/// `cause` says what has happened, as a clause.
-pub fn notice(topic: Str, cause: &str) -> Record {
-    Record {
-        topic,
-        headers: vec![(HEADER, Data::bare(Value::text(cause)))],
-        ..Record::default()
-    }
-}
-
-/// `None` if the record is no notice.
-pub fn cause(record: &Record) -> Option<Str> {
-    match &record.headers[..] {
-        [(name, cause)] if *name == HEADER && record.key.value.is_null() && record.value.value.is_null() => {
-            match &cause.value {
-                Value::String(cause) => Some(cause.clone()),
-                _ => None,
-            }
-        }
-        _ => None,
+/// `None` if the record is no such notice.
+pub fn cause(record: &Record) -> Option<&str> {
+    match record.notice.as_deref()? {
+        SourceNotice::StaleRows(cause) => Some(cause),
+        SourceNotice::BadRow(_) => None,
     }
 }
 

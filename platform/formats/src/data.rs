@@ -25,9 +25,6 @@ pub mod logical {
     pub const PRECISION: &str = "connect.decimal.precision";
 }
 
-/// The first field of a [big number](Value::as_big_number).
-const BIG_NUMBER: &str = "klamm.BigNumber";
-
 /// The type of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
@@ -207,6 +204,21 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// A struct, with values in the order of the schema's fields.
     Struct(Vec<Value>),
+    /// A number in JSON without a schema, of which both `Int` and `Float` would change a digit.
+    BigNumber(Str),
+    /// A time in a record without a schema, for which Java has `java.util.Date`. Only Connect's transformations make one.
+    Time(TimeKind, i64),
+}
+
+/// What the number of a [`Value::Time`] counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeKind {
+    /// Days since 1970.
+    Date,
+    /// Milliseconds since midnight.
+    TimeOfDay,
+    /// Milliseconds since 1970.
+    Timestamp,
 }
 
 impl Value {
@@ -221,24 +233,12 @@ impl Value {
         is_text.then(|| Value::String(Str::from_utf8_lossy(bytes)))
     }
 
-    /// See [`Value::as_big_number`].
-    pub(crate) fn big_number(text: &str) -> Value {
-        Value::Struct(vec![
-            Value::String(Str::from_static(BIG_NUMBER)),
-            Value::text(text),
-        ])
-    }
-
-    /// The text of a *big number*: a number in JSON without a schema, of which both `Int` and `Float` would change a digit.
-    ///
-    /// Programs match on all variants of this enum, so it cannot get another. A big number is therefore a `Struct` with a
-    /// tag. Every other struct has a schema.
+    /// The text of a [`Value::BigNumber`].
     pub fn as_big_number(&self) -> Option<&str> {
-        let Value::Struct(fields) = self else { return None };
-        let [Value::String(tag), Value::String(text)] = &fields[..] else {
-            return None;
-        };
-        (**tag == *BIG_NUMBER && text.parse::<f64>().is_ok()).then_some(&**text)
+        match self {
+            Value::BigNumber(text) => Some(text),
+            _ => None,
+        }
     }
 
     /// Whether it is null.
@@ -257,7 +257,8 @@ impl Value {
             Value::Bytes(_) => "bytes",
             Value::Array(_) => "an array",
             Value::Map(_) => "a map",
-            Value::Struct(_) if self.as_big_number().is_some() => "a number with many digits",
+            Value::BigNumber(_) => "a number with many digits",
+            Value::Time(..) => "a time",
             Value::Struct(_) => "a struct",
         }
     }

@@ -14,9 +14,8 @@ use super::inexact_key::{EXACT_KEY, InexactValue};
 use super::topic_warnings::SKIPPED_TRUNCATION;
 use super::types::TypeMapping;
 use crate::ConnectError;
-use crate::data::{Data, Field, Kind, Record, Schema, Value};
+use crate::data::{Data, Field, Kind, Record, Schema, SourceNotice, Value};
 use crate::jdbc::TableId;
-use crate::stale_rows;
 
 /// The settings for topics, schemas and change events that all tables of a connector share.
 #[derive(Clone, Debug, Default)]
@@ -58,10 +57,8 @@ impl EnvelopeOptions {
 
     /// The notice that a table has lost rows for which its topic gets no delete record.
     pub fn stale_rows(&self, table: &TableId, cause: &str) -> Record {
-        stale_rows::notice(
-            self.topic(&[&self.prefix, &table.schema, &table.name]).into(),
-            cause,
-        )
+        let topic = self.topic(&[&self.prefix, &table.schema, &table.name]);
+        SourceNotice::StaleRows(cause.to_owned()).for_topic(topic.into())
     }
 }
 
@@ -340,7 +337,7 @@ impl EnvelopeBuilder {
     /// Builds the truncate event for the table, or a notice of stale rows if such events are skipped.
     pub fn truncate(&self, stamp: ChangeMetadata) -> Record {
         match self.naming.skips("t") {
-            true => stale_rows::notice(self.topic.clone(), SKIPPED_TRUNCATION),
+            true => SourceNotice::StaleRows(SKIPPED_TRUNCATION.to_owned()).for_topic(self.topic.clone()),
             false => self.record(Data::default(), "t", Value::Null, Value::Null, stamp),
         }
     }

@@ -347,7 +347,7 @@ fn number(kind: &Kind, value: &Value) -> Option<Bytes> {
         (Kind::Int64, Value::Int(value)) => value.to_be_bytes().to_vec(),
         (Kind::Float32, Value::Float(value)) => (*value as f32).to_be_bytes().to_vec(),
         (Kind::Float64, Value::Float(value)) => value.to_be_bytes().to_vec(),
-        (Kind::Float32 | Kind::Float64, Value::Struct(_)) => {
+        (Kind::Float32 | Kind::Float64, Value::BigNumber(_)) => {
             return number(kind, &Value::Float(nearest_double(value)?));
         }
         _ => return None,

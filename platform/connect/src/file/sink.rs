@@ -11,7 +11,7 @@ use super::directories::AllowedDirectories;
 use super::disk::{blocking, failed};
 use crate::ConnectError;
 use crate::connector::{Batch, Sink};
-use crate::data::{Kind, Record, Schema, Value, logical, typed_time};
+use crate::data::{Kind, Record, Schema, Value, logical, time_schema};
 use crate::java_text;
 use crate::names::NameRule;
 use crate::settings::{Setting, Settings, Type};
@@ -30,7 +30,6 @@ impl Sink for FileSink {
         "A file within the worker's CONNECT_FILE_DIRECTORIES.",
     )];
     const NAMES: &'static [NameRule] = &[];
-    const TAKES_BIG_NUMBERS: bool = true;
     const TAKES_BARE_TIMES: bool = true;
 
     async fn start(settings: &Settings) -> Result<FileSink, ConnectError> {
@@ -116,10 +115,8 @@ fn print(schema: Option<&Schema>, value: &Value, out: &mut Vec<u8>) -> Result<()
                 print(values, value, out)
             });
         }
-        (Value::Struct(_), _) if let Some(number) = value.as_big_number() => number.to_owned(),
-        (Value::Struct(_), _) if let (None, Some(time)) = (schema, typed_time(value)) => {
-            return print(time.schema.as_deref(), &time.value, out);
-        }
+        (Value::BigNumber(number), _) => number.to_string(),
+        (Value::Time(kind, number), _) => return print(Some(&time_schema(*kind)), &Value::Int(*number), out),
         (Value::Struct(values), _) => {
             let fields = schema.map_or(&[][..], Schema::fields).iter().zip(values);
             let present = fields.filter(|(_, value)| !value.is_null());

@@ -16,11 +16,11 @@ use super::database::{Database, WaitState};
 use super::dialect::Dialect;
 use super::mapping::TypeMapping;
 use super::position::{EXTRA_TYPES, PositionOrigin, TimeKey};
+use crate::ConnectError;
 use crate::connector::{PollResult, poll_bytes, within_memory};
-use crate::data::{Data, Record, Schema, Value};
+use crate::data::{Data, Record, Schema, SourceNotice, Value};
 use crate::invalid_text::{ReplacementCounter, replaced};
 use crate::postgres::text_parser::TextParser;
-use crate::{ConnectError, bad_row};
 
 /// The schema of the rows. Kept while the columns do not change, so that all records share it.
 #[derive(Debug)]
@@ -165,7 +165,9 @@ impl TableReader {
                     value: Data::new(Arc::clone(&fields.schema), Value::Struct(values)),
                     ..Record::default()
                 },
-                Err(reason) => bad_row::notice(topic, &format!("{}: {reason}", self.row_name())),
+                Err(reason) => {
+                    SourceNotice::BadRow(format!("{}: {reason}", self.row_name())).for_topic(topic)
+                }
             });
         }
         let mut position = self.selection.position;

@@ -144,6 +144,7 @@ impl PipedRecord {
             value: data(self.value)?,
             headers: headers.collect::<Result<_, String>>()?,
             timestamp_ms: self.timestamp,
+            notice: None,
         })
     }
 }
@@ -244,7 +245,6 @@ pub struct ProgramSink {
 impl Sink for ProgramSink {
     const CLASS: &'static str = "klamm.ProgramSinkConnector";
     const SETTINGS: &'static [Setting] = SETTINGS;
-    const TAKES_BIG_NUMBERS: bool = true;
 
     async fn start(settings: &Settings) -> Result<ProgramSink, ConnectError> {
         let (process, started) = launch(settings, &SourceOffsets::default()).await?;

@@ -15,16 +15,3 @@ impl SinkTask for StandaloneTask {
         Box::pin(async { Err(ConnectError::Record(reason)) })
     }
 }
-
-/// A task of which the sink has only the confirmation for one write.
-pub struct ConfirmingTask<'a>(pub Option<Confirmation<'a>>);
-
-impl SinkTask for ConfirmingTask<'_> {
-    fn confirm(&mut self) -> Confirmation<'_> {
-        self.0.take().expect("a write is confirmed once")
-    }
-
-    fn leave_out(&mut self, _: usize, reason: String) -> Confirmation<'_> {
-        Box::pin(std::future::ready(Err(ConnectError::Record(reason))))
-    }
-}

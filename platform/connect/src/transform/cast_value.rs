@@ -32,9 +32,7 @@ pub fn cast(schema: Option<&Schema>, value: &Value, kind: &Kind) -> Result<Value
     let text = |text: String| Value::String(text.into());
     Ok(match (kind, value) {
         (_, Value::Null) => Value::Null,
-        _ if let Some(number) = value.as_big_number() => {
-            cast(None, &castable(number, kind).ok_or_else(misfit)?, kind)?
-        }
+        (_, Value::BigNumber(number)) => cast(None, &castable(number, kind).ok_or_else(misfit)?, kind)?,
         _ if let Some(time) = typed_time(value) => cast(time.schema.as_deref(), &time.value, kind)?,
         (_, Value::Bytes(unscaled)) if let Some(scale) = schema.and_then(Schema::scale) => {
             let number = match kind {

@@ -193,17 +193,18 @@ impl Transform for MaskField {
                         Value::Boolean(_) => Kind::Boolean,
                         Value::Int(_) => Kind::Int64,
                         Value::Float(_) => Kind::Float64,
-                        Value::Struct(_) if let Some(number) = value.as_big_number() => {
+                        Value::BigNumber(number) => {
                             if is_fraction(number) {
                                 Kind::Float64
                             } else {
                                 Kind::Int64
                             }
                         }
-                        // Every other struct without a schema is a bare time, which keeps its tag.
-                        Value::Struct(time) => {
-                            time.truncate(1);
-                            time.push(self.mask(&Kind::Int64)?);
+                        Value::Time(_, number) => {
+                            *number = match self.mask(&Kind::Int64)? {
+                                Value::Int(masked) => masked,
+                                _ => 0,
+                            };
                             continue;
                         }
                         Value::Array(items) if self.replacement.is_none() => {

@@ -71,7 +71,7 @@ struct ChainStep {
 #[derive(Debug, Default)]
 pub struct Transforms {
     steps: Vec<ChainStep>,
-    /// Whether the reader of the results handles [bare times](crate::data::bare_time).
+    /// Whether the reader of the results handles [times without a schema](crate::data::Value::Time).
     pub keeps_bare_times: bool,
 }
 

@@ -8,7 +8,7 @@ use super::fields::{put, reshaped};
 use super::struct_mapping::{FieldSource, MappingCache};
 use super::transformation::{RecordSide, Transform, TransformOptions};
 use crate::ConnectError;
-use crate::data::{Data, Field, Kind, Record, Schema, Value, bare_time, logical};
+use crate::data::{Data, Field, Kind, Record, Schema, TimeKind, Value, logical};
 
 #[derive(Debug)]
 pub struct TimestampNowField {
@@ -39,7 +39,7 @@ impl TimestampNowField {
         let schemaless = |mut entries: Vec<(Value, Value)>| {
             let time = match self.is_unix {
                 true => now[0].clone(),
-                false => bare_time(logical::TIMESTAMP, now_ms),
+                false => Value::Time(TimeKind::Timestamp, now_ms),
             };
             for name in &self.fields {
                 put(&mut entries, name, time.clone());

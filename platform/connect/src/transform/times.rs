@@ -9,7 +9,7 @@ use klamm_formats::time::{DAY_MS, Pattern, Zone};
 use super::fields::{named, put, wrong};
 use super::transformation::{RecordSide, Transform, TransformOptions};
 use crate::ConnectError;
-use crate::data::{Data, Field, Kind, Record, Schema, Value, bare_time, logical, typed_time};
+use crate::data::{Data, Field, Kind, Record, Schema, TimeKind, Value, logical, typed_time};
 
 const MILLISECOND_NS: i64 = 1_000_000;
 
@@ -80,16 +80,16 @@ impl TimestampConverter {
             return Ok(Value::Null);
         }
         let ms = self.read_ms(schema, value)?;
-        let (name, number) = match self.target {
+        let (kind, number) = match self.target {
             Target::Text => return Ok(Value::String(self.format()?.format(ms, Zone::UTC).into())),
             Target::Unix => return rescaled(ms, MILLISECOND_NS, self.unix_ns).map(Value::Int),
-            Target::Date => (logical::DATE, ms.div_euclid(DAY_MS)),
-            Target::Time => (logical::TIME, ms.rem_euclid(DAY_MS)),
-            Target::Timestamp => (logical::TIMESTAMP, ms),
+            Target::Date => (TimeKind::Date, ms.div_euclid(DAY_MS)),
+            Target::Time => (TimeKind::TimeOfDay, ms.rem_euclid(DAY_MS)),
+            Target::Timestamp => (TimeKind::Timestamp, ms),
         };
         Ok(match schema {
             Some(_) => Value::Int(number),
-            None => bare_time(name, number),
+            None => Value::Time(kind, number),
         })
     }
 

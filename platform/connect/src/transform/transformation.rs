@@ -10,7 +10,7 @@ pub trait Transform: Send + Sync + std::fmt::Debug {
     /// Returns the changed record; `None` to drop it.
     fn apply(&self, record: Record) -> Result<Option<Record>, ConnectError>;
 
-    /// Whether its results may have [bare times](crate::data::bare_time).
+    /// Whether its results may have [times without a schema](crate::data::Value::Time).
     fn makes_times(&self) -> bool {
         false
     }

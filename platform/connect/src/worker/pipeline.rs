@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use super::data_warnings::RECORDS_LEFT_OUT;
 use crate::convert::{Codec, text_of};
 use crate::counted_warning::CountedWarning;
-use crate::data::{Data, Record, Value};
+use crate::data::{Data, Record, SourceNotice, Value};
 use crate::invalid_text::{ReplacementCounter, has_keys_in_values};
 use crate::settings::{RawConfig, Settings};
 use crate::transform::Transforms;
-use crate::{ConnectError, bad_row, java_text};
+use crate::{ConnectError, java_text};
 
 /// The steps for a task's records.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Pipeline {
         })
     }
 
-    /// Says whether the sink handles [bare times](crate::data::bare_time).
+    /// Says whether the sink handles [times without a schema](crate::data::Value::Time).
     pub fn with_bare_times(mut self, keeps_bare_times: bool) -> Pipeline {
         self.transforms.keeps_bare_times = keeps_bare_times;
         self
@@ -147,8 +147,8 @@ impl Pipeline {
     }
 
     async fn converted(&self, record: Record) -> Result<Option<ProducerRecord>, ConnectError> {
-        if let Some(reason) = bad_row::reason(&record) {
-            return Err(ConnectError::Record(reason.to_owned()));
+        if let Some(SourceNotice::BadRow(reason)) = record.notice.as_deref() {
+            return Err(ConnectError::Record(reason.clone()));
         }
         // A transformation may expand JSON. The record is valid, so `errors.tolerance` must not leave it out.
         let transformed = ValueMeter::new(value_size_check()).measure_call(|| self.transforms.apply(record));
@@ -204,6 +204,7 @@ impl Pipeline {
             value: value.map_err(|error| of_part("value", error))?,
             headers: consumed.headers.iter().map(header).collect(),
             timestamp_ms: Some(consumed.timestamp_ms).filter(|&ms| ms >= 0),
+            notice: None,
         };
         inspect(&record);
         self.transforms.apply(record)

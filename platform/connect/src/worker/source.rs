@@ -245,7 +245,7 @@ impl SourceWriter<'_> {
         self.transaction.add(&polled, Instant::now());
         let mut deliveries = Vec::<Delivery>::new();
         for record in polled.records {
-            if let Some(cause) = stale_rows::cause(&record) {
+            if let Some(cause) = stale_rows::cause(&record).map(str::to_owned) {
                 debug_assert!(has_notice, "the deliveries before a notice were kept");
                 // The topic's end has to be after the earlier records.
                 self.producer.flush().await?;

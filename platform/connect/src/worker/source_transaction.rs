@@ -83,7 +83,7 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     use super::*;
-    use crate::data::Record;
+    use crate::data::{Record, SourceNotice};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -164,7 +164,7 @@ mod tests {
         assert!(SourceTransaction::accepts(&polled));
         polled
             .records
-            .push(stale_rows::notice("t".into(), "a partition was dropped"));
+            .push(SourceNotice::StaleRows("a partition was dropped".to_owned()).for_topic("t".into()));
         assert!(!SourceTransaction::accepts(&polled));
         assert!(!SourceTransaction::accepts(&PollResult::default()));
     }

@@ -201,6 +201,11 @@ fn default_of(value: &Value) -> Option<Json> {
         Value::Float(number) => Json::Number(serde_json::Number::from_f64(*number)?),
         Value::String(value) => Json::String(value.to_string()),
         Value::Bytes(bytes) => Json::String(bytes.iter().map(|&byte| char::from(byte)).collect()),
-        Value::Null | Value::Array(_) | Value::Map(_) | Value::Struct(_) => return None,
+        Value::Null
+        | Value::Array(_)
+        | Value::Map(_)
+        | Value::Struct(_)
+        | Value::BigNumber(_)
+        | Value::Time(..) => return None,
     })
 }

@@ -315,7 +315,7 @@ pub fn free_value(json: Json) -> Value {
         Json::Bool(value) => Value::Boolean(value),
         Json::Number(number) => match number.as_i64() {
             Some(value) => Value::Int(value),
-            None if number.is_u64() => Value::big_number(&number.to_string()),
+            None if number.is_u64() => Value::BigNumber(number.to_string().into()),
             None => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
         },
         Json::String(value) => Value::String(value.into()),
@@ -332,15 +332,15 @@ pub fn to_json(value: &Value) -> Json {
     match value {
         Value::Null => Json::Null,
         Value::Boolean(value) => (*value).into(),
-        Value::Int(value) => (*value).into(),
+        Value::Int(value) | Value::Time(_, value) => (*value).into(),
         Value::Float(value) => (*value).into(),
         Value::String(value) => Json::String(value.to_string()),
         Value::Bytes(value) => Json::String(BASE64.encode(value)),
-        Value::Struct(_) if let Some(number) = value.as_big_number() => {
+        Value::BigNumber(number) => {
             let whole = number.parse::<u64>().ok().map(Json::from);
             whole
                 .or_else(|| lossless_double(number).map(Json::from))
-                .unwrap_or_else(|| number.into())
+                .unwrap_or_else(|| number.as_str().into())
         }
         Value::Array(values) | Value::Struct(values) => Json::Array(values.iter().map(to_json).collect()),
         Value::Map(entries) => {

@@ -50,7 +50,7 @@ pub(super) fn exact_value(text: &str) -> Value {
         true => exact_double(text).map(Value::Float),
         false => text.parse().ok().map(Value::Int),
     };
-    value.unwrap_or_else(|| Value::big_number(text))
+    value.unwrap_or_else(|| Value::BigNumber(text.into()))
 }
 
 /// The double whose shortest text has the digits of this number; `None` if there is no such double.

@@ -1,4 +1,4 @@
-//! Reads JSON without a schema. No number loses a digit: see [`Value::as_big_number`].
+//! Reads JSON without a schema. No number loses a digit: see [`Value::BigNumber`].
 
 use super::{number, raw};
 use crate::data::Value;
@@ -50,8 +50,8 @@ fn read_value(text: &str, depth: usize) -> Option<Value> {
         b'{' => read_object(text, depth)?,
         _ => {
             let value = number::exact_value(text);
-            if let Value::Struct(big_number) = &value {
-                charge_items::<u8>(size_of_val(&big_number[..]) + text.len()).ok()?;
+            if matches!(value, Value::BigNumber(_)) {
+                charge_items::<u8>(text.len()).ok()?;
             }
             value
         }

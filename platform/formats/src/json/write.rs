@@ -128,9 +128,9 @@ impl Writer<'_> {
             (value, Some(kind)) => {
                 return Err(format!("{} where the schema wants {}", value.kind(), kind.name()).into());
             }
-            (Value::Struct(_), None) => {
-                out.extend(value.as_big_number().ok_or("a struct without a schema")?.bytes())
-            }
+            (Value::BigNumber(text), None) => out.extend(text.bytes()),
+            (Value::Time(_, value), None) => number(value, out),
+            (Value::Struct(_), None) => return Err("a struct without a schema".into()),
         }
         Ok(())
     }

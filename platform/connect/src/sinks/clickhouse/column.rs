@@ -242,7 +242,7 @@ fn nested_part(data: &Data, member: &str) -> Result<Data, String> {
 
 /// Whether a value has named members. A big number is represented as a struct too, but is no row.
 fn is_row(value: &Value) -> bool {
-    matches!(value, Value::Struct(_) | Value::Map(_)) && value.as_big_number().is_none()
+    matches!(value, Value::Struct(_) | Value::Map(_))
 }
 
 /// Whether a struct stands for one of its fields: a union of Avro, or a `oneof` of Protobuf or JSON Schema.
@@ -475,7 +475,7 @@ fn write_instant(
         (None, Value::Float(seconds)) if seconds.is_finite() => {
             ((seconds * 1e6).round() as i128).saturating_mul(1000)
         }
-        (_, Value::Struct(_)) if let Some(ns) = value.as_big_number().and_then(seconds_as_ns) => ns,
+        (_, Value::BigNumber(number)) if let Some(ns) = seconds_as_ns(number) => ns,
         (None, Value::String(written)) => match zoned_ns(written) {
             Some(ns) => ns,
             // The time zone is the column's, which only the server knows.

@@ -118,7 +118,6 @@ impl Sink for ClickHouse {
     const CLASS: &'static str = "com.clickhouse.kafka.connect.ClickHouseSinkConnector";
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
     const TAKES_BARE_TIMES: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {

@@ -8,14 +8,14 @@ use super::JdbcSink;
 use super::placeholder::is_unavailable;
 use super::statements::{RowChange, StatementBuilder, TableRun};
 use crate::ConnectError;
-use crate::connector::{Batch, Confirmation, Generations, Sink, SinkTask};
+use crate::connector::{Batch, Generations, Sink, SinkTask};
 use crate::data::{Data, Record, Value};
 use crate::jdbc::review_url;
 use crate::names::{ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
 use crate::settings::{RawConfig, Setting, Settings, Type};
 use crate::sinks::record_origin::RecordOrigin;
 use crate::sinks::row::{row_of, zone};
-use crate::sinks::standalone::{ConfirmingTask, StandaloneTask};
+use crate::sinks::standalone::StandaloneTask;
 
 #[rustfmt::skip]
 const SETTINGS: &[Setting] = &[
@@ -84,7 +84,6 @@ impl Sink for DebeziumSink {
     const CLASS: &'static str = "io.debezium.connector.jdbc.JdbcSinkConnector";
     const SETTINGS: &'static [Setting] = SETTINGS;
     const NAMES: &'static [NameRule] = NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
     const TAKES_BARE_TIMES: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
@@ -138,16 +137,6 @@ impl Sink for DebeziumSink {
 
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         self.put_for(&mut StandaloneTask, records, batch).await
-    }
-
-    async fn put_confirmed(
-        &mut self,
-        records: &[Record],
-        batch: Option<&Batch>,
-        confirmation: Confirmation<'_>,
-    ) -> Result<(), ConnectError> {
-        self.put_for(&mut ConfirmingTask(Some(confirmation)), records, batch)
-            .await
     }
 
     async fn put_for(

@@ -31,9 +31,9 @@ pub use self::debezium::DebeziumSink;
 use self::statements::{RowChange, StatementBuilder, TableRun};
 use super::evolution::{self, WideningFailure};
 use super::record_origin::RecordOrigin;
-use super::standalone::{ConfirmingTask, StandaloneTask};
+use super::standalone::StandaloneTask;
 use crate::ConnectError;
-use crate::connector::{Batch, Confirmation, Generations, Sink, SinkTask};
+use crate::connector::{Batch, Generations, Sink, SinkTask};
 use crate::data::Record;
 use crate::jdbc::{Address, review_url};
 use crate::names::{ConfigFinding, NameRule};
@@ -62,7 +62,6 @@ impl Sink for JdbcSink {
     const CLASS: &'static str = "io.confluent.connect.jdbc.JdbcSinkConnector";
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
     const TAKES_BARE_TIMES: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
@@ -103,16 +102,6 @@ impl Sink for JdbcSink {
 
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         self.put_for(&mut StandaloneTask, records, batch).await
-    }
-
-    async fn put_confirmed(
-        &mut self,
-        records: &[Record],
-        batch: Option<&Batch>,
-        confirmation: Confirmation<'_>,
-    ) -> Result<(), ConnectError> {
-        self.put_for(&mut ConfirmingTask(Some(confirmation)), records, batch)
-            .await
     }
 
     async fn put_for(

@@ -264,7 +264,7 @@ pub fn type_of(data: &Data) -> String {
         Value::Boolean(_) => "BOOLEAN",
         Value::Int(_) => "BIGINT",
         Value::Float(_) => "DOUBLE PRECISION",
-        Value::Struct(_) if data.value.as_big_number().is_some() => "DECIMAL",
+        Value::BigNumber(_) => "DECIMAL",
         Value::Bytes(_) => "BYTEA",
         Value::Map(_) | Value::Array(_) => "JSONB",
         _ => "TEXT",

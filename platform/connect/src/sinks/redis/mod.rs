@@ -43,7 +43,6 @@ impl Sink for Redis {
     const CLASS: &'static str = "com.redis.kafka.connect.RedisSinkConnector";
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         super::review_value(raw_config, "redis.uri", Address::of_uri)
@@ -143,7 +142,6 @@ impl Sink for RedisCache {
     const CLASS: &'static str = "com.github.jcustenborder.kafka.connect.redis.RedisSinkConnector";
     const SETTINGS: &'static [Setting] = settings::CACHE_SETTINGS;
     const NAMES: &'static [NameRule] = settings::CACHE_NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
 
     async fn start(settings: &Settings) -> Result<RedisCache, ConnectError> {
         let dial: Arc<dyn Dial> = if settings.flag("redis.ssl.enabled") {

@@ -42,7 +42,6 @@ impl Sink for S3 {
     const CLASS: &'static str = "io.confluent.connect.s3.S3SinkConnector";
     const SETTINGS: &'static [Setting] = settings::SINK;
     const NAMES: &'static [NameRule] = settings::NAMES;
-    const TAKES_BIG_NUMBERS: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let zone = super::review_value(raw_config, "timezone", |name| super::row::zone("timezone", name));

@@ -63,7 +63,6 @@ pub struct Search {
 impl Sink for Search {
     const CLASS: &'static str = "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector";
     const SETTINGS: &'static [Setting] = settings::COMMON;
-    const TAKES_BIG_NUMBERS: bool = true;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let lists = options::NAME_LISTS

@@ -16,10 +16,9 @@ use super::slice::ConvertedSlice;
 use super::{SinkRunner, report_silence};
 use crate::ConnectError;
 use crate::connector::{Batch, Confirmation, GenerationLookup, Sink, SinkTask};
-use crate::data::{Record, round_big_numbers};
+use crate::data::Record;
 use crate::worker::batches::{OffsetCommit, announcement};
 use crate::worker::recovery::{NextWrite, WriteKind, WriteRetries};
-
 
 /// How the write of a slice has ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,10 +102,7 @@ impl<'a, 'b, S: Sink> SinkWriter<'a, 'b, S> {
         claim: OwnershipCommit,
     ) -> Result<WriteOutcome, ConnectError> {
         let _memory = slice.memory;
-        let (sources, mut records): (Vec<_>, Vec<_>) = slice.records.into_iter().unzip();
-        if !S::TAKES_BIG_NUMBERS {
-            records.iter_mut().for_each(round_big_numbers);
-        }
+        let (sources, records): (Vec<_>, Vec<_>) = slice.records.into_iter().unzip();
         let mut writer = SinkWriter {
             runner,
             sink,
@@ -295,7 +291,10 @@ impl<S: Sink> WriteTarget for SinkWriter<'_, '_, S> {
                 }
             };
             let pause = pause.min(self.runner.retry_policy.pause_max);
-            tracing::warn!("{} records wait, and are written again in {pause:?}: {error}", part.len());
+            tracing::warn!(
+                "{} records wait, and are written again in {pause:?}: {error}",
+                part.len()
+            );
             context.count_errors(|errors| errors.retries += 1);
             sleep(pause).await;
         }
