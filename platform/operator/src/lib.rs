@@ -60,5 +60,5 @@ mod users;
 mod volumes;
 
 pub use new_brokers::preferred_elections;
-pub use reconcile::{reconcile, reconcile_in};
+pub use reconcile::reconcile;
 pub use shell::{Options, await_file, keep_restarting, run};

@@ -63,6 +63,8 @@ pub enum Kind {
     Pod,
     /// `KafkaBridge`.
     Bridge,
+    /// `TLSRoute` of the Gateway API.
+    TlsRoute,
 }
 
 /// The API group, versions and names of a kind.
@@ -79,8 +81,8 @@ pub struct Api {
 }
 
 impl Kind {
-    /// All of them; those that users write come first.
-    pub const ALL: [Kind; 17] = [
+    /// The kinds that the operator watches; those that users write come first. Its role only lets it list routes.
+    pub const WATCHED: [Kind; 17] = [
         Kind::HikubeKafka,
         Kind::Kafka,
         Kind::NodePool,
@@ -136,6 +138,7 @@ impl Kind {
             Kind::Budget => plain("policy", "PodDisruptionBudget", "poddisruptionbudgets"),
             Kind::NetworkPolicy => plain("networking.k8s.io", "NetworkPolicy", "networkpolicies"),
             Kind::PodMonitor => plain("monitoring.coreos.com", "PodMonitor", "podmonitors"),
+            Kind::TlsRoute => plain("gateway.networking.k8s.io", "TLSRoute", "tlsroutes"),
             Kind::Pod => plain("", "Pod", "pods"),
         }
     }

@@ -47,8 +47,8 @@ pub struct Context {
     pub cluster_health: Option<Result<Value, String>>,
     /// Why Connect could not be queried, if it could not.
     pub connect_error: Option<String>,
-    /// The cluster's `TLSRoute`s by their names, or why they are not known.
-    pub routes: Result<BTreeMap<String, Value>, String>,
+    /// Why the cluster's `TLSRoute`s could not be listed, if they could not.
+    pub routes_error: Option<String>,
 }
 
 /// A broker's response to `/health/in-sync`.
@@ -84,7 +84,7 @@ impl Default for Context {
             events: BTreeMap::new(),
             cluster_health: None,
             connect_error: None,
-            routes: Ok(BTreeMap::new()),
+            routes_error: None,
         }
     }
 }

@@ -16,7 +16,6 @@ use crate::handover::{self, HandoverStage, REQUESTED_STAGE};
 use crate::layout::{ClusterLayout, running};
 use crate::object::{CLUSTER, Kind, Object, ObjectId, PAUSED};
 use crate::plan::{Context, ObservedState, Plan, Step};
-use crate::routes::RouteStep;
 use crate::secrets::SecretGenerator;
 use crate::status::{NO_AUTHENTICATION, Readiness, Warning};
 use crate::{
@@ -26,35 +25,13 @@ use crate::{
 
 /// Plans the steps for the cluster of this name. `image` is its brokers' container image.
 pub fn reconcile(
-    observed: &ObservedState,
-    name: &str,
-    image: &str,
-    generator: &mut dyn SecretGenerator,
-) -> Plan {
-    reconcile_in(&Context::default(), observed, name, image, generator)
-}
-
-/// The same as [`reconcile`], in another context than the default.
-pub fn reconcile_in(
     context: &Context,
     observed: &ObservedState,
     name: &str,
     image: &str,
     generator: &mut dyn SecretGenerator,
 ) -> Plan {
-    reconcile_with_routes(context, observed, name, image, generator).0
-}
-
-/// The same as [`reconcile_in`], with the steps for the cluster's routes.
-pub(crate) fn reconcile_with_routes(
-    context: &Context,
-    observed: &ObservedState,
-    name: &str,
-    image: &str,
-    generator: &mut dyn SecretGenerator,
-) -> (Plan, Vec<RouteStep>) {
     let mut plan = Plan::default();
-    let mut route_steps = Vec::new();
     let named =
         |kind| move |object: &&Object| object.id.kind == kind && object.cluster().as_deref() == Some(name);
     if let Some(kafka) = observed.of(Kind::HikubeKafka).find(named(Kind::HikubeKafka))
@@ -87,7 +64,7 @@ pub(crate) fn reconcile_with_routes(
         let first_step = plan.steps.len();
         let ready = match cluster(&mut plan, context, observed, kafka, image, generator) {
             Ok(layout) => {
-                route_steps = routes::plan(&layout);
+                routes::plan(&mut plan, observed, &layout);
                 return layout.brokers;
             }
             Err(ready) => ready,
@@ -95,7 +72,7 @@ pub(crate) fn reconcile_with_routes(
         last_good = accepted::restored(observed);
         if let Some(restored) = &last_good {
             plan.steps.truncate(first_step);
-            route_steps = keep_running(&mut plan, context, restored, &kafka.id, image, generator);
+            keep_running(&mut plan, context, restored, &kafka.id, image, generator);
         }
         for object in observed.of(Kind::NodePool).chain([kafka]) {
             plan.tell(observed, object, ready.clone(), &[], Value::Null);
@@ -123,7 +100,7 @@ pub(crate) fn reconcile_with_routes(
     {
         connectors::plan(&mut plan, context, observed);
     }
-    (plan, route_steps)
+    plan
 }
 
 /// Plans a cluster by its `restored` specs. The status is about the refused ones, so it is left out.
@@ -134,7 +111,7 @@ fn keep_running(
     kafka: &ObjectId,
     image: &str,
     generator: &mut dyn SecretGenerator,
-) -> Vec<RouteStep> {
+) {
     let mut own = Plan::default();
     // If these specs fail too, for example without one of their Secrets, the steps up to there renew the certificates.
     let layout = cluster(
@@ -148,7 +125,9 @@ fn keep_running(
     own.steps
         .retain(|(_, step)| !matches!(step, Step::Status(_) | Step::Event(_)));
     plan.steps.append(&mut own.steps);
-    layout.as_ref().map(routes::plan).unwrap_or_default()
+    if let Ok(layout) = layout {
+        routes::plan(plan, restored, &layout);
+    }
 }
 
 /// Reports the status of a cluster that has gone back to Strimzi after the switch had begun.
@@ -306,7 +285,7 @@ fn cluster<'a>(
             (None, Some(stage)) if layout.is_beside_strimzi() => {
                 mirror::plan(plan, observed, &layout, stage, generator)
             }
-            (None, _) => routes::unready_reason(&layout).map_or(Readiness::Yes, Readiness::Soon),
+            (None, _) => routes::unready_reason(observed, &layout).map_or(Readiness::Yes, Readiness::Soon),
         };
         let ready = refusal
             .or_else(|| {

@@ -1,59 +1,50 @@
 //! The `TLSRoute`s of the Gateway API for listeners of the type `tlsroute`: one for each of the listener's Services.
-//!
-//! They are planned beside the other steps, since the released [`Kind`](crate::object::Kind) cannot name them.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::addresses::Endpoint;
 use crate::layout::ClusterLayout;
-use crate::object::{checksum, covers};
-use crate::plan::WANTED;
+use crate::object::{Kind, MANAGED_BY, OPERATOR, Object, ObjectId};
+use crate::plan::{ObservedState, Plan, Step};
 
-/// The group and the version of the kind.
-pub const API_VERSION: &str = "gateway.networking.k8s.io/v1";
-
-/// A change to the routes of a cluster.
-pub enum RouteStep {
-    Apply(Value),
-    /// Deletes the route of this name.
-    Delete(String),
-}
-
-/// The steps that give a cluster its routes, and no others.
-pub fn plan(layout: &ClusterLayout) -> Vec<RouteStep> {
+/// Gives a cluster its routes, and no others.
+pub fn plan(plan: &mut Plan, observed: &ObservedState, layout: &ClusterLayout) {
     // Strimzi's routes have the same names, and serve the clients until the switch.
-    let (Ok(existing), false) = (&layout.context.routes, layout.is_beside_strimzi()) else {
-        return Vec::new();
-    };
+    if layout.context.routes_error.is_some() || layout.is_beside_strimzi() {
+        return;
+    }
+    let kafka = &layout.kafka.id;
     let desired = Vec::from_iter(layout.endpoints().filter_map(|endpoint| route(layout, &endpoint)));
-    let is_desired = |name: &&String| desired.iter().any(|route| route["metadata"]["name"] == **name);
-    let others = existing.keys().filter(|name| !is_desired(name));
-    let mut steps = Vec::from_iter(others.cloned().map(RouteStep::Delete));
-    for route in desired {
-        let name = route["metadata"]["name"].as_str().unwrap_or_default();
-        if existing
-            .get(name)
-            .is_none_or(|existing| !covers(existing, &route))
-        {
-            steps.push(RouteStep::Apply(route));
+    for existing in observed.of(Kind::TlsRoute) {
+        if desired.iter().all(|route| route.id != existing.id) {
+            plan.add(kafka, Step::Delete(existing.id.clone()));
         }
     }
-    steps
+    for route in desired {
+        if observed.objects.get(&route.id).is_some_and(Object::is_foreign) {
+            // An apply would leave Strimzi's owner, beside which there can be no second controller.
+            let owners = &route.json["metadata"]["ownerReferences"];
+            let adoption =
+                json!({ "metadata": { "ownerReferences": owners, "labels": { MANAGED_BY: OPERATOR } } });
+            plan.add(kafka, Step::Patch(route.id.clone(), adoption));
+        }
+        plan.want(observed, kafka, route);
+    }
 }
 
 /// Why clients cannot use a route yet, if that is so.
-pub fn unready_reason(layout: &ClusterLayout) -> Option<String> {
+pub fn unready_reason(observed: &ObservedState, layout: &ClusterLayout) -> Option<String> {
     let mut routed = layout
         .endpoints()
         .filter(|endpoint| endpoint.listener.is_routed());
     routed.find_map(|endpoint| {
         let name = endpoint.name();
-        let parents = match &layout.context.routes {
-            Ok(existing) => existing
-                .get(&name)
-                .and_then(|route| route["status"]["parents"].as_array()),
-            Err(problem) => return Some(format!("listener {}: {problem}", endpoint.listener.name)),
-        };
+        if let Some(problem) = &layout.context.routes_error {
+            return Some(format!("listener {}: {problem}", endpoint.listener.name));
+        }
+        let id = ObjectId::new(Kind::TlsRoute, &layout.kafka.id.namespace, &name);
+        let route = observed.objects.get(&id).filter(|route| !route.is_foreign());
+        let parents = route.and_then(|route| route.json["status"]["parents"].as_array());
         let Some(parents) = parents.filter(|parents| !parents.is_empty()) else {
             return Some(format!("no Gateway has accepted the TLSRoute {name} yet"));
         };
@@ -67,15 +58,15 @@ pub fn unready_reason(layout: &ClusterLayout) -> Option<String> {
     })
 }
 
-fn route(layout: &ClusterLayout, endpoint: &Endpoint) -> Option<Value> {
+fn route(layout: &ClusterLayout, endpoint: &Endpoint) -> Option<Object> {
     let (listener, overrides) = (endpoint.listener, endpoint.overrides());
     let host = overrides.host.filter(|_| listener.is_routed())?;
     let template = match endpoint.node {
         Some(node) => &layout.pool_templates[&node.pool].per_pod_route,
         None => &layout.template.external_bootstrap_route,
     };
-    let mut route = json!({
-        "apiVersion": API_VERSION,
+    let route = json!({
+        "apiVersion": "gateway.networking.k8s.io/v1",
         "kind": "TLSRoute",
         "metadata": overrides.metadata.onto(template.metadata.onto(layout.metadata(&endpoint.name()))),
         "spec": {
@@ -84,6 +75,5 @@ fn route(layout: &ClusterLayout, endpoint: &Endpoint) -> Option<Value> {
             "rules": [{ "backendRefs": [{ "name": endpoint.name(), "port": listener.port }] }],
         },
     });
-    route["metadata"]["annotations"][WANTED] = checksum(&route).into();
-    Some(route)
+    Object::new(Kind::TlsRoute, route)
 }

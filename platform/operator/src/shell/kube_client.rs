@@ -8,40 +8,20 @@ use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch
 use serde_json::{Value, json};
 
 use crate::health;
-use crate::object::{Kind, Labels, MANAGED_BY, OPERATOR, Object, ObjectId};
+use crate::object::{CLUSTER, Kind, Labels, MANAGED_BY, OPERATOR, Object, ObjectId};
 use crate::plan::{ObservedState, Step};
 use crate::racks::RACK;
-
 
 /// A client of the Kubernetes API server.
 pub struct KubeClient {
     client: kube::Client,
     resources: BTreeMap<Kind, ApiResource>,
-    /// The kind `TLSRoute`, if the API server has it.
-    route_resource: Option<ApiResource>,
 }
 
 impl KubeClient {
     /// Creates a client for these kinds.
-    pub fn new(
-        client: kube::Client,
-        resources: BTreeMap<Kind, ApiResource>,
-        route_resource: Option<ApiResource>,
-    ) -> KubeClient {
-        KubeClient {
-            client,
-            resources,
-            route_resource,
-        }
-    }
-
-    /// The `TLSRoute`s of a namespace, if the API server has that kind.
-    pub fn routes(&self, namespace: &str) -> Option<Api<DynamicObject>> {
-        Some(Api::namespaced_with(
-            self.client.clone(),
-            namespace,
-            self.route_resource.as_ref()?,
-        ))
+    pub fn new(client: kube::Client, resources: BTreeMap<Kind, ApiResource>) -> KubeClient {
+        KubeClient { client, resources }
     }
 
     /// Whether the API server has a kind.
@@ -76,6 +56,23 @@ impl KubeClient {
         let found = found.map_err(|error| error.to_string())?.items.into_iter();
         let pods = found.filter_map(|pod| Object::new(Kind::Pod, trim_pod(&json!(pod))));
         Ok(pods.map(|pod| (pod.id.clone(), pod)).collect_map())
+    }
+
+    /// The `TLSRoute`s of a cluster, whoever has made them. No watch covers them.
+    pub async fn routes(&self, namespace: &str, cluster: &str) -> Result<Vec<Object>, String> {
+        let api = self.api(&ObjectId::new(Kind::TlsRoute, namespace, "")).map_err(|_| {
+            "the API server has no TLSRoute of gateway.networking.k8s.io/v1: install the Gateway API, and restart the operator"
+        })?;
+        let of_cluster = ListParams::default().labels(&format!("{CLUSTER}={cluster}"));
+        let found = api.list(&of_cluster).await.map_err(message)?;
+        let route = |route: &DynamicObject| {
+            let mut route = Object::new(Kind::TlsRoute, json!(route))?;
+            // The items of a list may lack their type.
+            route.json["kind"] = json!(Kind::TlsRoute.api().kind);
+            self.set_api_version(&mut route);
+            Some(route)
+        };
+        Ok(found.iter().filter_map(route).collect())
     }
 
     /// The events that may say why pods of these StatefulSets are missing or have not started.
@@ -195,6 +192,17 @@ impl KubeClient {
     }
 }
 
+/// The kind `TLSRoute`, if the API server has it.
+pub async fn discover_routes(client: &kube::Client) -> Result<Option<ApiResource>, String> {
+    let routes = built_in(Kind::TlsRoute);
+    let served = match client.list_api_group_resources(&routes.api_version).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
+        served => served.map_err(|error| error.to_string())?,
+    };
+    let is_served = served.resources.iter().any(|each| each.name == routes.plural);
+    Ok(is_served.then_some(routes))
+}
+
 /// Where the API server has a kind in this version.
 pub fn resource(kind: Kind, version: &str) -> ApiResource {
     let api = kind.api();
@@ -210,7 +218,7 @@ pub fn resource(kind: Kind, version: &str) -> ApiResource {
     }
 }
 
-/// The same for a kind that every API server has.
+/// The same for a kind with one version.
 pub fn built_in(kind: Kind) -> ApiResource {
     resource(kind, kind.api().versions[0])
 }

@@ -7,7 +7,6 @@ mod generator;
 mod kube_client;
 mod pod_client;
 mod restarter;
-mod route_client;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,8 +101,12 @@ pub async fn run(options: Options) -> Result<(), String> {
         shared.lock().ids(Kind::Kafka).len()
     );
     let context = context(&client).await?;
-    let route_resource = route_client::discover(&client).await?;
-    let kube_client = Arc::new(KubeClient::new(client, resources, route_resource));
+    resources.extend(
+        kube_client::discover_routes(&client)
+            .await?
+            .map(|routes| (Kind::TlsRoute, routes)),
+    );
+    let kube_client = Arc::new(KubeClient::new(client, resources));
     let mut workers: BTreeMap<ClusterKey, (Arc<Notify>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     while let Some(key) = changes.recv().await {
         if !shared.lock().has(&key) {
@@ -167,7 +170,7 @@ async fn context(client: &kube::Client) -> Result<Context, String> {
 /// The kinds that the API server has, in the versions in which it serves them.
 async fn discover_resources(client: &kube::Client) -> Result<BTreeMap<Kind, ApiResource>, String> {
     let mut discover_resources = BTreeMap::new();
-    for kind in Kind::ALL {
+    for kind in Kind::WATCHED {
         let api = kind.api();
         if !kind.is_declared() && kind != Kind::PodMonitor {
             discover_resources.insert(kind, built_in(kind));

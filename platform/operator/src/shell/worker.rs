@@ -12,11 +12,10 @@ use super::cluster_client::ClusterClient;
 use super::generator::RandomGenerator;
 use super::kube_client::KubeClient;
 use super::pod_client::AdminPorts;
-use super::route_client::RouteClient;
 use super::{ClusterKey, SharedState};
 use crate::object::{CLUSTER, Kind, Object, ObjectId};
 use crate::plan::{Context, ObservedState, Step};
-use crate::reconcile::reconcile_with_routes;
+use crate::reconcile::reconcile;
 use crate::secret_references::SecretReferences;
 use crate::{
     accepted, authorities, client_settings, connectors, declared, evictions, preferred_elections, racks,
@@ -126,8 +125,13 @@ impl Worker {
         self.context.sync = self.admin_ports.sync_states().await;
     }
 
-    fn route_client(&self) -> RouteClient<'_> {
-        RouteClient::new(self.kube_client.routes(&self.key.0), &self.key.1)
+    async fn read_routes(&mut self, observed: &mut ObservedState) {
+        let routes = self.kube_client.routes(&self.key.0, &self.key.1).await;
+        self.context.routes_error = routes.as_ref().err().cloned();
+        let routes = routes.into_iter().flatten();
+        observed
+            .objects
+            .extend(routes.map(|route| (route.id.clone(), route)));
     }
 
     /// Asks the brokers and Connect. They run with the accepted specs, so those say how to reach them.
@@ -166,8 +170,8 @@ impl Worker {
         self.read_node_labels(&mut observed).await;
         let sets: Vec<&Object> = observed.of(Kind::StatefulSet).collect();
         self.context.events = self.kube_client.events(&observed, &sets).await;
-        self.context.routes = self.route_client().list().await;
-        let (plan, route_steps) = reconcile_with_routes(
+        self.read_routes(&mut observed).await;
+        let plan = reconcile(
             &self.context,
             &observed,
             &self.key.1,
@@ -205,13 +209,6 @@ impl Worker {
                 tracing::info!("operator: for {owner_id}: {words}");
             }
             self.served.insert(owner_id);
-        }
-        for step in route_steps {
-            if let Err(problem) = self.route_client().take(step).await {
-                let kafka = ObjectId::new(Kind::Kafka, &self.key.0, &self.key.1);
-                tracing::warn!("operator: {kafka}: {problem}");
-                self.problems.insert(kafka, problem);
-            }
         }
         let mut topics = observed
             .inside

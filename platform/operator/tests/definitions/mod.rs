@@ -43,7 +43,7 @@ fn the_crds_list_the_fields_that_the_operator_knows() {
         let is_named = |kind: &Kind| {
             definition["metadata"]["name"] == format!("{}.{}", kind.api().plural, kind.api().group)
         };
-        let schema = fields::schema(Kind::ALL.into_iter().find(is_named).unwrap()).unwrap();
+        let schema = fields::schema(Kind::WATCHED.into_iter().find(is_named).unwrap()).unwrap();
         let [start, end] =
             ["spec", "status"].map(|name| text.find(&format!("\n{:INDENT$}{name}:", "")).unwrap() + 1);
         let mut written = text[..start].to_owned();
@@ -57,7 +57,7 @@ fn the_crds_list_the_fields_that_the_operator_knows() {
     }
     assert_eq!(
         definitions.len(),
-        Kind::ALL.iter().filter(|kind| kind.is_declared()).count()
+        Kind::WATCHED.iter().filter(|kind| kind.is_declared()).count()
     );
     match std::env::var_os("KLAMM_UPDATE") {
         Some(_) => std::fs::write(FILE, definitions.join("---\n")).unwrap(),

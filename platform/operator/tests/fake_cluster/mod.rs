@@ -9,7 +9,7 @@ use klamm_operator::object::{Kind, Object, ObjectId};
 use klamm_operator::plan::{
     Change, Context, ObservedConnector, ObservedState, ObservedTopic, Plan, ReportedState, Step,
 };
-use klamm_operator::reconcile_in;
+use klamm_operator::reconcile;
 use klamm_operator::secrets::{CertificateAndKey, DAY_MS, SecretGenerator};
 pub use pods::Fault;
 use serde_json::{Value, json};
@@ -336,7 +336,7 @@ impl FakeCluster {
             has_pod_monitors: true,
         };
         self.context.behind = &self.alive(cluster) - &self.in_sync(cluster);
-        let mut plan = reconcile_in(&self.context, &observed, cluster, self.image, &mut self.mint);
+        let mut plan = reconcile(&self.context, &observed, cluster, self.image, &mut self.mint);
         let is_recorded = |event: &Value| {
             self.events
                 .iter()

@@ -37,7 +37,7 @@ fn seed() -> u64 {
 }
 
 fn kind_of(name: &Value) -> Option<Kind> {
-    Kind::ALL[1..]
+    Kind::WATCHED[1..]
         .iter()
         .copied()
         .find(|kind| kind.is_declared() && name == kind.api().kind)
@@ -230,7 +230,7 @@ fn check(surroundings: &[Object], example: &[Object], mutants: &[Mutant]) {
 
 fn own_schemas() -> Schemas {
     BTreeMap::from_iter(
-        Kind::ALL
+        Kind::WATCHED
             .into_iter()
             .filter_map(|kind| Some((kind, fields::schema(kind)?))),
     )

@@ -31,7 +31,7 @@ fn every_name_of_strimzi_has_a_state() {
                 assert!(!found.warnings.concat().contains("not known"), "{found:?}");
                 continue;
             };
-            let kind = Kind::ALL[1..]
+            let kind = Kind::WATCHED[1..]
                 .iter()
                 .find(|each| each.api().kind == kind)
                 .unwrap();
