@@ -71,7 +71,7 @@ pub fn parse_rewind(rewind: &str) -> Option<(u64, Vec<i64>)> {
 }
 
 impl KeyGenerations {
-    /// The generations that 0.4.0 uses in a cluster of this generation, from each topic's name and its `klamm.mirror.rewind`.
+    /// The generations of a cluster that has stored no history, from each topic's name and its `klamm.mirror.rewind`.
     /// The settings do not tell a switch from a failover, and show only the last one.
     pub fn from_rewinds(generation: u64, rewinds: &BTreeMap<String, String>) -> KeyGenerations {
         if generation == 0 {

@@ -88,7 +88,6 @@ pub fn report_problems(
             QueueLimit::Locks => "locked jobs keep it at share.partition.max.record.locks",
             QueueLimit::Waiting => "too many jobs wait for their time or their key",
             QueueLimit::Memory => "it has used its part of the broker's memory",
-            other => other.name(),
         };
         report(
             "KlammQueueAtLimit",

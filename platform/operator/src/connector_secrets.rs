@@ -14,6 +14,7 @@ use crate::pods;
 use crate::secret_references::{SecretFiles, SecretReferences, is_copy_of};
 use crate::secrets::secret;
 use crate::status::Warning;
+use crate::upgrade;
 
 /// Where the Secret lies in a pod, and the variable that tells the worker.
 const FOLDER: &str = "/etc/klamm/secrets";
@@ -46,8 +47,7 @@ impl<'a> ConnectorSecrets<'a> {
         };
         if let Some(existing) = secrets.existing() {
             let Some(inherited) = InheritedGrants::read(existing) else {
-                let found = InheritedGrants::find(observed, &SecretReferences::of_connectors(home), existing);
-                plan.annotate(&home.id, existing, INHERITED, Some(found.to_annotation()));
+                upgrade::list_inherited_grants(plan, observed, home, existing);
                 return None;
             };
             secrets.inherited = inherited;

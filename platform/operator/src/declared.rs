@@ -360,7 +360,7 @@ impl ListenerSpec {
                 ));
             }
             true => {}
-            // `fields` refuses them, but a cluster of release 0.5.0 may run with them.
+            // `fields` refuses them, but a cluster may already run with them.
             false => self.configuration.parent_refs.clear(),
         }
         let login = match self

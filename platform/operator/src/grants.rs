@@ -1,6 +1,6 @@
 //! Which Secrets a `KafkaConnector` may read: those that name it in the annotation [`GRANT`].
 //!
-//! Release 0.5.0 needed no grant. So a connector that it has given a Secret *inherits* that one, until it is granted or the
+//! A connector that has got a Secret before grants were needed *inherits* that one, until it is granted or the
 //! `KafkaConnector` is deleted. These are listed once, on the Secret with the copies, where a connector's author cannot add any.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,6 @@ use serde_json::json;
 
 use crate::object::{Kind, Object, ObjectId};
 use crate::plan::ObservedState;
-use crate::secret_references::{SecretReferences, is_copy_of};
 
 /// The annotation of a Secret with the names of the connectors that may read it, separated by commas, or `*` for all.
 const GRANT: &str = "klamm/connectors";
@@ -36,34 +35,17 @@ pub fn advice(secret: &Object, connector: &Object) -> String {
 }
 
 impl InheritedGrants {
-    /// The list on the Secret with the `copies`; `None` if release 0.5.0 has written that.
+    /// The list on the Secret with the `copies`; `None` until `upgrade` has written it.
     pub fn read(copies: &Object) -> Option<InheritedGrants> {
         let listed = serde_json::from_str(copies.annotation(INHERITED)?);
         Some(InheritedGrants(listed.unwrap_or_default()))
     }
 
-    /// The Secrets of which release 0.5.0 has made `copies`, for each connector that it has seen as it is now.
-    pub fn find(observed: &ObservedState, references: &SecretReferences, copies: &Object) -> InheritedGrants {
-        let files = || {
-            copies.json["data"]
-                .as_object()
-                .into_iter()
-                .flat_map(|data| data.keys())
-        };
-        let mut inherited = InheritedGrants::default();
-        for connector in observed.of(Kind::Connector) {
-            let is_seen = connector.json["status"]["observedGeneration"] == connector.generation();
-            for secret in references.secrets(&connector.json["spec"]["config"]) {
-                if is_seen && files().any(|file| is_copy_of(file, &secret.name)) {
-                    inherited
-                        .0
-                        .entry(uid(connector).to_owned())
-                        .or_default()
-                        .insert(secret.name);
-                }
-            }
-        }
-        inherited
+    pub fn insert(&mut self, connector: &Object, secret: String) {
+        self.0
+            .entry(uid(connector).to_owned())
+            .or_default()
+            .insert(secret);
     }
 
     /// Whether a connector has inherited a Secret.

@@ -56,6 +56,7 @@ mod status;
 mod storage;
 mod templates;
 mod topics;
+mod upgrade;
 mod users;
 mod volumes;
 

@@ -5,16 +5,15 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use serde_json::json;
 
 use crate::layout::{ClusterLayout, OPERATOR_USER};
 use crate::object::{Kind, Object, ObjectId};
 use crate::plan::{ObservedState, Plan, Step};
-use crate::pods;
 use crate::secret_references::{
     SecretFiles, SecretReferences, add_provider, add_variables_provider, fingerprint,
 };
-use crate::secrets::{SecretGenerator, encoded, secret};
+use crate::secrets::{SecretGenerator, secret};
+use crate::{pods, upgrade};
 
 /// Where the Secret lies in a pod.
 const FOLDER: &str = "/etc/klamm/login";
@@ -84,9 +83,7 @@ pub fn plan(
     let kafka = layout.kafka;
     let existing = own_secret(observed, kafka);
     if let Some(existing) = existing.filter(|existing| existing.secret(METRICS_PASSWORD).is_none()) {
-        // Release 0.5.0 has given the operator's own password to Prometheus, so that one is replaced too.
-        let data = json!({ PASSWORD: encoded(&generator.password()), METRICS_PASSWORD: encoded(&generator.password()) });
-        plan.patch(&kafka.id, existing, json!({ "data": data }));
+        upgrade::separate_passwords(plan, kafka, existing, [PASSWORD, METRICS_PASSWORD], generator);
         return false;
     }
     files.insert("username".to_owned(), OPERATOR_USER.to_owned());

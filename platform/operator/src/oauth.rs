@@ -221,7 +221,7 @@ impl<'a> OAuthListener<'a> {
         let name = listener["name"].as_str().unwrap_or_default();
         let fields = &listener["authentication"];
         let spec: OAuthSpec = parse(&format!("listener {name}: authentication"), fields)?;
-        // `fields` refuses these as well, but a cluster of release 0.5.0 would go on without them, and admit other clients.
+        // `fields` refuses these as well, but a cluster that already runs would go on without them, and admit other clients.
         let problem = if !spec.introspection_endpoint_uri.is_empty() {
             "cannot use introspectionEndpointUri"
         } else if spec.enable_oauth_bearer == Some(false) {

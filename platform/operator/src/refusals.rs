@@ -1,8 +1,8 @@
 //! Decides whether an object is refused for its fields. The operator changes nothing for such an object. A cluster goes on
 //! with the specs that `accepted` has kept.
 //!
-//! Release 0.5.0 went on without such a field. So an object that already runs as it is declared only gets warnings, until
-//! its `spec` changes.
+//! An upgrade of the operator must not stop what runs. So an object that already runs as it is declared only gets warnings,
+//! until its `spec` changes.
 
 use serde_json::Value;
 

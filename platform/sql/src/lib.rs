@@ -19,6 +19,7 @@ mod plan;
 mod server;
 mod settings;
 mod types;
+mod upgrade;
 mod value;
 
 pub use language::{ScriptStatement, StatementKind, Variables, intent, keywords, script, script_file, split};

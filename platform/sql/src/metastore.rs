@@ -10,14 +10,10 @@ use crate::expression::resolve_type;
 use crate::guards;
 use crate::language::{CreateAsSelect, CreateSource, Query, QueryControl, SourceKind, Statement, quoted};
 use crate::plan::{self, QueryPlan, Sink, TopicSpec};
-use crate::settings::Settings;
+use crate::settings::{QueryDefaults, Settings};
 
 /// How many persistent queries may run at once. ksqlDB has no limit, but each query takes memory.
 const QUERIES_MAX: usize = 2000;
-
-/// The query limit for commands that earlier versions wrote. A replay must reject the commands that those versions
-/// rejected.
-const UNGUARDED_QUERIES_MAX: usize = 100;
 
 /// A persistent query, which runs until it is terminated.
 #[derive(Clone, Debug)]
@@ -51,7 +47,7 @@ impl PersistentQuery {
 }
 
 /// What the node that accepted a query has found in the cluster. Its command stores this, so that each replay agrees.
-/// Commands from before 0.4.0 have the defaults.
+/// A command without them has the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CommandFacts {
@@ -92,25 +88,38 @@ pub struct Metastore {
     /// The result topics that the times of a TIMESTAMP column reach, or have reached through a terminated query. Their
     /// records may be far older than the records that they stem from.
     pub backdated_results: BTreeSet<String>,
-    /// The validation level of the command that is being applied.
-    pub rules: ValidationLevel,
+    /// Those of the command that is being applied.
+    pub rules: CommandRules,
     /// Those of the command that is being applied.
     pub facts: CommandFacts,
 }
 
-/// The checks that a command has passed. Commands store the number as their version.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ValidationLevel {
-    /// Allows any query to replace any other.
-    First = 1,
-    /// Skips the checks in [`guards`].
-    Unguarded = 2,
-    /// Skips only [`guards::check_persistent_query`].
-    TopicsGuarded = 3,
-    /// Has [old defaults](Settings::has_old_defaults).
-    Guarded = 4,
-    #[default]
-    Current = 5,
+/// How a statement is applied. The default is for a new one.
+///
+/// Two nodes may accept statements at the same time, of which only the first can succeed. So the checks against the
+/// metastore also run in a replay, and have to decide as they did at first. Put any other check under `is_new`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandRules {
+    /// Whether the statement is not stored yet.
+    pub is_new: bool,
+    /// Whether topics and appended columns are checked against the catalog.
+    pub checks_topics: bool,
+    /// Whether a query has to be able to continue the one that it replaces.
+    pub checks_replacements: bool,
+    pub queries_max: usize,
+    pub defaults: QueryDefaults,
+}
+
+impl Default for CommandRules {
+    fn default() -> CommandRules {
+        CommandRules {
+            is_new: true,
+            checks_topics: true,
+            checks_replacements: true,
+            queries_max: QUERIES_MAX,
+            defaults: QueryDefaults::default(),
+        }
+    }
 }
 
 /// The effects of a statement.
@@ -249,7 +258,7 @@ impl Metastore {
                 self.catalog.get(name).map_or("source", |known| known.kind.name())
             )));
         };
-        if self.rules >= ValidationLevel::TopicsGuarded {
+        if self.rules.checks_topics {
             guards::check_topic_properties(&plan::WithProperties::new(&create.properties)?, &topic)?;
             self.catalog
                 .get(name)
@@ -263,10 +272,7 @@ impl Metastore {
     }
 
     fn check_query_limit(&self) -> Result<(), String> {
-        let most = match self.rules {
-            ValidationLevel::First | ValidationLevel::Unguarded => UNGUARDED_QUERIES_MAX,
-            _ => QUERIES_MAX,
-        };
+        let most = self.rules.queries_max;
         if self.queries.len() < most {
             return Ok(());
         }
@@ -282,9 +288,7 @@ impl Metastore {
             .get(name)
             .and_then(|known| self.queries.get(known.query.as_ref()?));
         let mut settings = settings.clone();
-        settings.has_old_defaults = replaced.map_or(self.rules < ValidationLevel::Current, |old| {
-            old.settings.has_old_defaults
-        });
+        settings.defaults = replaced.map_or(self.rules.defaults, |old| old.settings.defaults);
         settings
     }
 
@@ -304,11 +308,11 @@ impl Metastore {
                 kind.name()
             )));
         };
-        if self.rules >= ValidationLevel::Guarded {
+        if self.rules.is_new {
             let statement = format!("CREATE {} AS SELECT", kind.name().to_uppercase());
             guards::check_persistent_query(&create.query, &statement)?;
         }
-        if self.rules >= ValidationLevel::TopicsGuarded {
+        if self.rules.checks_topics {
             guards::check_writable(&made.topic.name, "write to")?;
             guards::check_topic_properties(&plan::WithProperties::new(&create.properties)?, &made.topic)?;
         }
@@ -325,7 +329,7 @@ impl Metastore {
             facts.retention_ms = old.facts.retention_ms.or(facts.retention_ms);
             facts.topic_ids.extend(old.facts.topic_ids.clone());
             let checked = plan::check_replacement((&old.plan, &old.sink), (&made.plan, &made.sink));
-            if self.rules != ValidationLevel::First
+            if self.rules.checks_replacements
                 && let Err(why) = checked
             {
                 return Err(format!(
@@ -384,13 +388,13 @@ impl Metastore {
             return Err(format!("Query ID '{id}' already exists."));
         }
         let mut settings = settings.clone();
-        settings.has_old_defaults = self.rules < ValidationLevel::Current;
+        settings.defaults = self.rules.defaults;
         let settings = &settings;
         let (sink, mut plan) = plan::insert_into(&self.catalog, settings, target, query)?;
-        if self.rules >= ValidationLevel::Guarded {
+        if self.rules.is_new {
             guards::check_persistent_query(query, "INSERT INTO")?;
         }
-        if self.rules >= ValidationLevel::TopicsGuarded {
+        if self.rules.checks_topics {
             guards::check_writable(&sink.topic, "insert into")?;
         }
         let repartitioned_sources = plan
@@ -510,7 +514,7 @@ impl Metastore {
         if delete_topic && source.read_only {
             return Err(format!("Cannot delete topic for read-only source: {name}"));
         }
-        if delete_topic && self.rules >= ValidationLevel::TopicsGuarded {
+        if delete_topic && self.rules.checks_topics {
             guards::check_deletable(&self.catalog, &source)?;
         }
         let others = |queries: Option<&BTreeSet<String>>| {

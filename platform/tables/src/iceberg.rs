@@ -4,15 +4,16 @@
 //! adds it. So a file whose number is not after the oldest snapshot's, and which that snapshot lacks, is of no use for
 //! ever. That one rule finds expired files and orphans, and needs no clock.
 
+mod upgrade;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use klamm_client::memory::{MemoryPermit, TABLE_METADATA};
 use klamm_formats::data::Value;
 
-use crate::data_file::{ParquetReader, ParquetWriter};
+use crate::data_file::ParquetWriter;
 use crate::error::TableError;
-use crate::file_metrics::{MetricsAdapter, has_all_counts};
 use crate::maintenance::{FILE_ROWS, SNAPSHOT_BYTES};
 use crate::manifest::{File, FileMetrics, Manifest};
 use crate::memory::file_bytes;
@@ -23,9 +24,6 @@ use crate::store::{Folder, Object, number_of};
 /// This many manifests with few files are merged into one.
 const SMALL_MANIFESTS_MAX: usize = 8;
 const SMALL_MANIFEST_FILES: usize = 500;
-
-/// One commit adds the counts of this many files of 0.2.0 to their manifests.
-const COUNTED_FILES_MAX: usize = 200;
 
 const METADATA_ENDING: &str = "metadata.json";
 
@@ -113,21 +111,6 @@ impl IcebergTable {
             || !self.added.is_empty()
             || !self.removed.is_empty()
             || !self.counted.is_empty()
-    }
-
-    /// Reads the counts of some files that lack them from their footers, for the next commit. DuckDB 1.4 finds no nulls
-    /// in such a file. `between` is called before each.
-    pub fn count_files(&mut self, between: &mut dyn FnMut() -> Result<(), String>) -> Result<(), String> {
-        let files = self.manifests.iter().flat_map(|manifest| &manifest.files);
-        let uncounted = files.filter(|file| !file.is_deletes && !has_all_counts(&file.metrics));
-        for file in uncounted.take(COUNTED_FILES_MAX) {
-            between()?;
-            let metrics = ParquetReader::open(&self.folder, &file.object)?.metrics();
-            if has_all_counts(&metrics) {
-                self.counted.insert(file.object.name.clone(), metrics);
-            }
-        }
-        Ok(())
     }
 
     /// Adds a row to the open file, and returns its position there.
@@ -256,35 +239,13 @@ impl IcebergTable {
         let (live, has_removals) = (self.manifests.len(), !removals.is_empty());
         self.manifests.extend(removals);
         self.push_snapshot(operation, timestamp_ms, &added)?;
-        // A writer that loads the table, also one of 0.5.0, carries all manifests of the current snapshot into its next one.
+        // A writer that loads the table carries all manifests of the current snapshot into its next one.
         // So the snapshot with the removed files is followed at once by one without them.
         self.manifests.truncate(live);
         match has_removals {
             true => self.push_snapshot("replace", timestamp_ms, &[]),
             false => Ok(()),
         }
-    }
-
-    /// Gives all files their metrics for the next snapshot. Returns the committed ones whose metrics have changed.
-    fn update_metrics(&mut self) -> BTreeSet<String> {
-        let (adapter, schema_id) = (MetricsAdapter::new(&self.schema), self.metadata.current_schema_id);
-        let has_new_schema = self.adapted_schema_id.replace(schema_id) != Some(schema_id);
-        let (mut counted, mut updated) = (std::mem::take(&mut self.counted), BTreeSet::new());
-        let committed = self.manifests.iter_mut().flat_map(|manifest| &mut manifest.files);
-        for file in committed {
-            let mut has_changed = false;
-            if let Some(metrics) = counted.remove(&file.object.name) {
-                (file.metrics, has_changed) = (metrics, true);
-            }
-            if has_changed || has_new_schema {
-                has_changed |= adapter.adapt(file);
-            }
-            updated.extend(has_changed.then(|| file.object.name.clone()));
-        }
-        for file in &mut self.added {
-            adapter.adapt(file);
-        }
-        updated
     }
 
     /// Adds a snapshot with the present manifests.

@@ -144,7 +144,8 @@ fn feed(value: &Value, digest: &mut Sha256) {
     match value {
         Value::Null => tagged(b'n', 0, digest),
         Value::Boolean(value) => tagged(b't', u64::from(*value), digest),
-        Value::Int(value) => tagged(b'i', *value as u64, digest),
+        Value::BigNumber(text) => sized(b'd', text.as_bytes(), digest),
+        Value::Int(value) | Value::Time(_, value) => tagged(b'i', *value as u64, digest),
         Value::Float(value) => tagged(b'f', value.to_bits(), digest),
         Value::String(text) => sized(b'b', text.as_bytes(), digest),
         Value::Bytes(bytes) => sized(b'b', bytes, digest),

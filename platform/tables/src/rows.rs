@@ -641,7 +641,11 @@ impl RecordTranslator {
         if is_key {
             return ColumnLayout::of_key(mapping, schema, language);
         }
-        let envelope = debezium::envelope(mapping, mapping.resolve(schema), self.rules.is_from_0_2);
+        let envelope = debezium::envelope(
+            mapping,
+            mapping.resolve(schema),
+            self.rules.finds_envelope_by_names,
+        );
         let envelope = envelope.filter(|_| self.mode == Mode::Upsert);
         ColumnLayout::of_value(mapping, schema, envelope, self.infers_columns)
     }
@@ -683,7 +687,11 @@ impl RecordTranslator {
             {
                 Vec::new()
             }
-            SchemaAccess::Denied(subjects) if self.rules.is_from_0_2 && has_columns().is_some() => subjects,
+            SchemaAccess::Denied(subjects)
+                if self.rules.finds_envelope_by_names && has_columns().is_some() =>
+            {
+                subjects
+            }
             SchemaAccess::Denied(_) => {
                 // The table must not fall back to bytes for good, without a reject that names the remedy.
                 if !is_key && self.is_typed.is_none() && codec.decode(body).is_ok() {

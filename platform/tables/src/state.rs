@@ -44,8 +44,9 @@ pub struct TableState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecordRules {
-    /// Whether 0.2.0 has written its first rows. It then goes on opening every record with the names of Debezium's envelope.
-    pub is_from_0_2: bool,
+    /// Whether it opens every record that has the field names of Debezium's envelope. A table that began so has to go on so.
+    #[serde(rename = "is_from_0_2")]
+    pub finds_envelope_by_names: bool,
     /// Whether it has had `klamm.table.infer.columns`, and has no column for the bytes to go back to.
     pub infers_columns: bool,
     /// Whether a member of plain JSON has ever given a column its name.

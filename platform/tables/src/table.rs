@@ -103,7 +103,7 @@ pub struct Progress {
     pub compacted: i64,
     /// [`Table::caught_up_ms`] at the last commit.
     pub caught_up_ms: i64,
-    /// Its records, since 0.6.0 writes the table.
+    /// Its records, since the table began to count them.
     pub account: RecordAccount,
 }
 
@@ -176,7 +176,8 @@ impl Table {
                 .map_err(|error| damaged(PROGRESS, error))?;
             state = serde_json::from_str(properties.get(STATE).map_or("{}", String::as_str))
                 .map_err(|error| damaged(STATE, error))?;
-            state.rules.is_from_0_2 |= !properties.contains_key(STATE) && progress.is_typed.is_some();
+            state.rules.finds_envelope_by_names |=
+                !properties.contains_key(STATE) && progress.is_typed.is_some();
         }
         let mut translator = RecordTranslator::new(options.mode, options.infers_columns, state.rules.clone());
         (translator.is_typed, translator.has_key_ids) = (progress.is_typed, progress.has_key_ids);

@@ -210,7 +210,7 @@ fn open(run: &Run, moment: &BucketSnapshot) -> Result<(Arc<MemoryBucket>, Backup
     bucket.contents().objects = moment.objects.clone();
     let mut nodes = run.hosts.iter().filter_map(|host| host.node());
     let cluster_id = nodes.next().ok_or("no node runs")?.image().cluster_id.clone();
-    let names = BackupName::list(&*bucket).map_err(|error| error.0)?;
+    let names = BackupName::list(&*bucket).map_err(|error| error.to_string())?;
     let is_whole =
         |name: &BackupName| Manifest::read(&*bucket, name).map_or(true, |read| read.left_out.is_empty());
     let name = names

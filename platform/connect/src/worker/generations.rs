@@ -13,7 +13,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::connector::Generations;
 
-/// The generations that 0.4.0 gives the records of a topic. Either setting may be empty.
+/// The generations of a topic in a cluster without a history. Either setting may be empty.
 fn from_settings(topic: &str, generation: &str, rewind: &str) -> KeyGenerations {
     let of_cluster: u64 = generation.trim().parse().unwrap_or(0);
     let of_rewind = parse_rewind(rewind).map_or(0, |(generation, _)| generation);
@@ -74,7 +74,7 @@ impl GenerationCache {
     }
 }
 
-/// A worker that was set up for 0.4.0 lacks the right to the topic, and goes on with the keys of 0.4.0.
+/// A worker without the right to the topic goes on with the generations that the settings give.
 async fn read_history(cluster: &Cluster) -> Result<KeyGenerations, Error> {
     match KeyGenerations::read(cluster).await {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {

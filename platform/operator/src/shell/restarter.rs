@@ -36,7 +36,7 @@ pub async fn keep_restarting(stateful_set: &str, namespace: Option<&str>) -> Res
     );
     let resources =
         [Kind::StatefulSet, Kind::Pod, Kind::Claim, Kind::Budget].map(|kind| (kind, built_in(kind)));
-    let kube_client = KubeClient::new(client, resources.into(), None);
+    let kube_client = KubeClient::new(client, resources.into());
     let mut reported = None;
     loop {
         let state = round(&kube_client, &id).await.unwrap_or_else(Some);

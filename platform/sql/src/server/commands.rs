@@ -24,15 +24,12 @@ use super::services::QueryServices;
 use super::system::{blocking, run_on_large_stack};
 use super::thread_pool;
 use crate::language;
-use crate::metastore::{CommandFacts, Metastore, PersistentQuery, StatementEffects, ValidationLevel};
+use crate::metastore::{CommandFacts, CommandRules, Metastore, PersistentQuery, StatementEffects};
 use crate::plan::QueryPlan;
 use crate::settings::Settings;
+use crate::upgrade::{self, COMMAND_VERSION};
 
 const TOPIC: Str = Str::from_static("_confluent-ksql-default__command_topic");
-
-/// The fields that may have a command's owner. The last present one counts: 0.4.0 and 0.5.0 have stored some owners in the
-/// later fields, with a text in the earlier ones that kept older nodes from starting the query.
-const OWNER_FIELDS: [&str; 3] = ["klammOwner", "klammRunsAs", "klammQueryOwner"];
 
 /// How many results are kept for waiting requests.
 const RESULTS_MAX: usize = 1000;
@@ -206,17 +203,9 @@ impl Server {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
-        // A replay must accept every statement that was accepted originally, or the replaced query would run
-        // again.
-        metastore.rules = match command["klammVersion"].as_u64() {
-            None => ValidationLevel::First,
-            Some(..=2) => ValidationLevel::Unguarded,
-            Some(3) => ValidationLevel::TopicsGuarded,
-            Some(4) => ValidationLevel::Guarded,
-            Some(_) => ValidationLevel::Current,
-        };
+        metastore.rules = upgrade::command_rules(command["klammVersion"].as_u64());
         metastore.facts = serde_json::from_value(command["klammFacts"].clone()).unwrap_or_default();
-        let owner = owner_of(&command);
+        let owner = upgrade::owner_of(&command);
         let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
@@ -230,7 +219,7 @@ impl Server {
                 })
         };
         let result = run_on_large_stack(apply).and_then(|applied| applied);
-        metastore.rules = ValidationLevel::default();
+        metastore.rules = CommandRules::default();
         metastore.facts = CommandFacts::default();
         let mut shared = self.shared();
         shared.results.insert(offset, CommandResult { id, owner, result });
@@ -429,7 +418,8 @@ fn command_record(
         .iter()
         .map(|(name, value)| (name.to_owned(), Value::from(value)))
         .collect();
-    let mut command = json!({ "statement": text, "streamsProperties": properties, "klammVersion": ValidationLevel::default() as u8 });
+    let mut command =
+        json!({ "statement": text, "streamsProperties": properties, "klammVersion": COMMAND_VERSION });
     if let Some(owner) = owner {
         command["klammOwner"] = serde_json::from_str(&owner.stored()).unwrap_or_default();
     }
@@ -441,33 +431,5 @@ fn command_record(
         partition: Some(0),
         value: Some(command.to_string().into()),
         ..Default::default()
-    }
-}
-
-/// The owner that a stored command names, as JSON.
-fn owner_of(command: &Value) -> Option<String> {
-    let owner = OWNER_FIELDS.iter().rev().find_map(|name| command.get(name));
-    owner.filter(|owner| !owner.is_null()).map(Value::to_string)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn the_owner_is_read_from_the_commands_of_every_release() {
-        let needs = "this query needs Klamm 0.5.0";
-        for owner in [json!({"name": "alice"}), Value::Null] {
-            for command in [
-                json!({"klammOwner": owner}),
-                json!({"klammOwner": needs, "klammRunsAs": owner}),
-                json!({"klammOwner": needs, "klammRunsAs": needs, "klammQueryOwner": owner}),
-            ] {
-                let expected = (!owner.is_null()).then(|| owner.to_string());
-                assert_eq!(owner_of(&command), expected, "{command}");
-            }
-        }
     }
 }

@@ -6,10 +6,7 @@ mod definitions;
 
 pub use definitions::{check_property, check_request_property};
 
-/// The default limit of COLLECT_LIST and COLLECT_SET in queries with [old defaults](Settings::has_old_defaults).
-const OLD_COLLECT_MAX: i64 = 1000;
-
-const DAY_MS: i64 = 24 * 3_600_000;
+pub const DAY_MS: i64 = 24 * 3_600_000;
 
 /// The most threads of a query on one node. Each has its own transactions and buffers.
 const THREADS_MAX: usize = 8;
@@ -25,8 +22,16 @@ const UPLOAD_ALLOWANCE_DEFAULT_MS: i64 = 30_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     properties: BTreeMap<String, String>,
-    /// Whether a release before 0.6.0 has created the query, which keeps that release's grace periods and limits.
-    pub has_old_defaults: bool,
+    pub defaults: QueryDefaults,
+}
+
+/// What a query uses where neither its statement nor a property says otherwise. It keeps them for life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueryDefaults {
+    /// The grace period of every window and join, whatever its size.
+    pub grace_ms: Option<i64>,
+    /// The most elements of COLLECT_LIST and COLLECT_SET.
+    pub collect_max: Option<i64>,
 }
 
 impl Settings {
@@ -60,19 +65,15 @@ impl Settings {
         let name = format!("ksql.functions.{}.limit", function.to_lowercase());
         self.get(&name)
             .and_then(|value| value.parse().ok())
-            .unwrap_or(if self.has_old_defaults {
-                OLD_COLLECT_MAX
-            } else {
-                i64::MAX
-            })
+            .or(self.defaults.collect_max)
+            .unwrap_or(i64::MAX)
     }
 
     /// The grace period of a window or join of this size that names none. As in ksqlDB, both add up to a day.
     pub fn default_grace_ms(&self, size_ms: i64) -> i64 {
-        match self.has_old_defaults {
-            true => DAY_MS,
-            false => DAY_MS.saturating_sub(size_ms).max(0),
-        }
+        self.defaults
+            .grace_ms
+            .unwrap_or(DAY_MS.saturating_sub(size_ms).max(0))
     }
 
     /// The size of the record cache; 0 if there is none.

@@ -2,11 +2,12 @@
 
 use super::driver::Driver;
 use crate::engine::RecordErrorKind;
-use crate::metastore::ValidationLevel;
+use crate::metastore::CommandRules;
+use crate::upgrade::command_rules;
 
 const HOUR_MS: i64 = 3_600_000;
 
-fn with_query(rules: ValidationLevel, statement: &str) -> Driver {
+fn with_query(rules: CommandRules, statement: &str) -> Driver {
     let mut driver = Driver::default();
     driver.metastore.rules = rules;
     for name in ["a", "b"] {
@@ -15,7 +16,7 @@ fn with_query(rules: ValidationLevel, statement: &str) -> Driver {
         driver.run(&create).unwrap();
     }
     driver.run(statement).unwrap();
-    driver.metastore.rules = ValidationLevel::default();
+    driver.metastore.rules = CommandRules::default();
     driver
 }
 
@@ -34,7 +35,7 @@ fn a_window_and_its_default_grace_period_last_a_day() {
             "CREATE TABLE r AS SELECT k, COUNT(*) FROM a WINDOW {window}, RETENTION 1 DAY) GROUP BY k;"
         );
         assert_eq!(
-            with_query(ValidationLevel::Current, &create)
+            with_query(CommandRules::default(), &create)
                 .metastore
                 .queries
                 .len(),
@@ -46,8 +47,8 @@ fn a_window_and_its_default_grace_period_last_a_day() {
     let join = "CREATE OR REPLACE STREAM r AS SELECT a.k, a.v FROM a JOIN b WITHIN 5 HOURS ON a.k = b.k;";
     for (statement, last_ms) in [(windows, 24 * HOUR_MS - 1), (join, 24 * HOUR_MS)] {
         for (rules, longer_ms) in [
-            (ValidationLevel::Current, 0),
-            (ValidationLevel::Guarded, 10 * HOUR_MS),
+            (CommandRules::default(), 0),
+            (command_rules(Some(4)), 10 * HOUR_MS),
         ] {
             let mut driver = with_query(rules, statement);
             driver.run(statement).unwrap();
@@ -68,16 +69,16 @@ fn a_window_and_its_default_grace_period_last_a_day() {
 #[test]
 fn a_collection_has_all_values_or_counts_those_that_it_leaves_out() {
     for (rules, setting, function, dropped) in [
-        (ValidationLevel::Current, "", "COLLECT_LIST(v)", 0),
-        (ValidationLevel::Current, "", "LATEST_BY_OFFSET(v, 1002)", 0),
-        (ValidationLevel::Current, "", "HISTOGRAM(CAST(v AS STRING))", 2),
+        (CommandRules::default(), "", "COLLECT_LIST(v)", 0),
+        (CommandRules::default(), "", "LATEST_BY_OFFSET(v, 1002)", 0),
+        (CommandRules::default(), "", "HISTOGRAM(CAST(v AS STRING))", 2),
         (
-            ValidationLevel::Current,
+            CommandRules::default(),
             "SET 'ksql.functions.collect_set.limit'='3';",
             "COLLECT_SET(v)",
             999,
         ),
-        (ValidationLevel::Guarded, "", "COLLECT_LIST(v)", 2),
+        (command_rules(Some(4)), "", "COLLECT_LIST(v)", 2),
     ] {
         let size = if function.starts_with("HISTOGRAM") {
             format!("MAP_KEYS({function})")
@@ -105,7 +106,7 @@ fn a_collection_has_all_values_or_counts_those_that_it_leaves_out() {
 #[test]
 fn a_limit_that_cuts_merged_sessions_short_is_counted() {
     let mut driver = with_query(
-        ValidationLevel::Current,
+        CommandRules::default(),
         "SET 'ksql.functions.collect_set.limit'='1';
          CREATE TABLE r AS SELECT k, COLLECT_SET(v) FROM a WINDOW SESSION (1 SECOND) GROUP BY k;",
     );

@@ -1,7 +1,7 @@
 //! Statements that would lose or mix up data, and the topics that statements get.
 
 use super::driver::Driver;
-use crate::metastore::ValidationLevel;
+use crate::upgrade::command_rules;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -68,10 +68,10 @@ fn a_guard_refuses_a_new_statement_and_not_a_stored_one() {
         let mut driver = driver();
         let refused = driver.run(statement).unwrap_err();
         assert!(refused.contains(why), "{refused}");
-        driver.metastore.rules = ValidationLevel::TopicsGuarded;
+        driver.metastore.rules = command_rules(Some(3));
         if !(why.contains("LIMIT") || why.contains("Arithmetic")) {
             assert_eq!(driver.run(statement).unwrap_err(), refused);
-            driver.metastore.rules = ValidationLevel::Unguarded;
+            driver.metastore.rules = command_rules(Some(2));
         }
         driver.run(statement).unwrap();
     }

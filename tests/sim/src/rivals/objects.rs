@@ -100,7 +100,7 @@ fn read(bucket: &Arc<MemoryBucket>, name: &BackupName) -> Result<Vec<(i64, Value
 
 /// Every backup from this time on has to be whole.
 pub(super) fn check_kept(bucket: &Arc<MemoryBucket>, since_ms: i64) -> Result<(), String> {
-    let names = BackupName::list(&**bucket).map_err(|error| error.0)?;
+    let names = BackupName::list(&**bucket).map_err(|error| error.to_string())?;
     let mut kept = names.iter().filter(|name| name.cut_ms >= since_ms);
     kept.try_for_each(|name| read(bucket, name).map(drop))
         .map_err(|broken| format!("a backup within the retention has lost an object: {broken}"))
@@ -118,7 +118,11 @@ pub(super) fn check_synced(world: &World, promised: &BTreeMap<i32, i64>) -> Resu
         checker.audited(0, end)
     };
     let mut first = None;
-    for name in BackupName::list(&*bucket).map_err(|error| error.0)?.iter().rev() {
+    for name in BackupName::list(&*bucket)
+        .map_err(|error| error.to_string())?
+        .iter()
+        .rev()
+    {
         match keeps_promise(name) {
             Ok(()) => return Ok(()),
             Err(broken) => first = first.or(Some(broken)),

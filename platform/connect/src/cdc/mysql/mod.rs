@@ -49,6 +49,7 @@ mod table_map;
 mod tests;
 mod twins;
 mod types;
+mod upgrade;
 mod warnings;
 
 use std::time::Duration;

@@ -9,13 +9,13 @@ use super::catalog::Catalog;
 use super::changes::ChangeProcessor;
 use super::event::BinlogCoordinates;
 use super::gtid::GtidSet;
-use super::labels::is_doubtful;
 use super::locks::{LockScope, SnapshotLocks};
 use super::options::MySqlOptions;
 use super::position::{BinlogPosition, OffsetExtras, SourceOffset, to_stored};
 use super::server::{ServerSession, check_version};
 use super::snapshot::{Snapshot, open_view};
 use super::twins;
+use super::upgrade::correct_stored_labels;
 use crate::ConnectError;
 use crate::cdc::keyless::ViewPosition;
 use crate::cdc::topic_warnings::MISSED_CHANGES;
@@ -334,41 +334,6 @@ async fn gtid_mode_refusal(
         Err(OpenDumpError::NotAvailable(_)) => Ok(None),
         log => Ok(log.map_err(OpenDumpError::error)?.find_gtid_mode_refusal().await),
     }
-}
-
-/// Corrects the question marks that version 0.4.0 has stored for emoji in the labels of ENUM and SET.
-async fn correct_stored_labels(
-    options: &MySqlOptions,
-    server: &mut ServerSession,
-    changes: &mut ChangeProcessor,
-) -> Result<(), ConnectError> {
-    let doubtful = changes.catalog.tables().filter(|(_, definition)| {
-        definition.is_some_and(|definition| definition.columns.iter().any(is_doubtful))
-    });
-    let doubtful = Vec::from_iter(doubtful.map(|(name, _)| name.clone()));
-    if doubtful.is_empty() {
-        return Ok(());
-    }
-    let lookups = server
-        .define_if_readable(&doubtful, &changes.position.binlog)
-        .await?;
-    for (name, lookup) in doubtful.iter().zip(lookups) {
-        let is_certain = lookup.is_proven && !server.doubtful_labels.contains(name);
-        let shown = lookup.definition.filter(|_| is_certain);
-        let Some((shown, mut stored)) = shown.zip(changes.catalog.get(name).cloned()) else {
-            server.doubtful_labels.insert(name.clone());
-            continue;
-        };
-        let columns = Arc::make_mut(&mut stored).columns.iter_mut();
-        for column in columns.filter(|column| is_doubtful(column)) {
-            if let Some(at) = shown.find(&column.name) {
-                column.labels.clone_from(&shown.columns[at].labels);
-                column.default.clone_from(&shown.columns[at].default);
-            }
-        }
-        changes.catalog.set(options, name, Some(stored));
-    }
-    Ok(())
 }
 
 /// Whether the binlog file at these coordinates exists, but is not the file that was `created` at the stored time.

@@ -43,6 +43,7 @@ fn operation(options: &SearchOptions, key: Json, value: Json) -> Result<Option<O
         value: Data::bare(free_value(value)),
         headers: vec![("v".into(), Data::bare(Value::text("42")))],
         timestamp_ms: Some(1000),
+        notice: None,
     };
     let mapping = Mapping::default();
     Operation::from_record(

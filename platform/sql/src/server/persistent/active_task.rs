@@ -21,7 +21,7 @@ pub struct ActiveTask {
     pub scheduler: InputScheduler,
     /// Since when its records or windows have waited for an input, while it has had no work.
     pub waiting_since: Option<Instant>,
-    /// The last commit of each input partition; `None` if a tool or a worker of 0.3.0 has made it.
+    /// The last commit of each input partition; `None` if it has no progress, as that of a tool.
     committed: Vec<Option<InputProgress>>,
 }
 
@@ -37,7 +37,7 @@ impl ActiveTask {
                 .map_or(Some(InputProgress::default()), InputProgress::decode)
         };
         let committed: Vec<_> = partition_group.topic_partitions().map(progress_of).collect();
-        // If a tool or a worker of 0.3.0 has committed any input, `start` discards the reorder buffer. So all inputs
+        // If a tool has committed any input, `start` discards the reorder buffer. So all inputs
         // resume at their committed offsets, and not behind the records that were buffered.
         let start_of = |topic_partition: &TopicPartition| match offsets.get(topic_partition) {
             Some(offset) if committed.contains(&None) => Some(InputProgress::starting_at(offset.offset)),
@@ -55,7 +55,7 @@ impl ActiveTask {
     /// Continues with the restored state.
     pub fn start(&mut self, task: Task, state: &mut dyn StateStore) {
         self.scheduler.open(state);
-        // A tool or a worker of 0.3.0 has moved the offsets without regard to the reorder buffer, whose
+        // A tool has moved the offsets without regard to the reorder buffer, whose
         // records would overwrite newer ones.
         if self.committed.contains(&None) {
             self.scheduler.discard(state);

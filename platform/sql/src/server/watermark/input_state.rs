@@ -39,7 +39,7 @@ impl InputState {
             subscribes: false,
             gone: committed.gone,
             time_ms: committed.partition_ms(),
-            latest_ms: committed.latest_present_ms.or(committed.latest_ms),
+            latest_ms: committed.latest_ms,
             processed: committed.processed,
         }
     }

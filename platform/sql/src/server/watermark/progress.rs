@@ -9,6 +9,7 @@ use klamm_protocol::ids::TopicPartition;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::GoneVersions;
+use crate::upgrade::PresentTimes;
 
 /// Distinguishes a stamped key from a plain one.
 const STAMP_MAGIC: &[u8] = b"\xffklamm\xff";
@@ -24,14 +25,8 @@ pub struct InputProgress {
     pub position: i64,
     /// The greatest time that the reorder buffer has got from this partition since it was last empty.
     pub latest_ms: Option<i64>,
-    /// The same without a table's rows from the future, which only 0.5.0 counts in `latest_ms`.
-    #[serde(default, skip_serializing)]
-    pub latest_present_ms: Option<i64>,
     /// The time that the task has reached.
     pub stream_time_ms: Option<i64>,
-    /// That time without the rows from the future, for which 0.5.0 moves it only for a while.
-    #[serde(default, skip_serializing)]
-    pub greatest_present_ms: Option<i64>,
     /// Whether it has processed all of the partition's records before that time.
     #[serde(default)]
     pub is_ordered: bool,
@@ -43,7 +38,7 @@ pub struct InputProgress {
     /// The rows that the partition, a table's, had lost when the task read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gone: Option<GoneVersions>,
-    /// Whether the reorder buffer has the order that a join by a foreign key needs. That of 0.4.0 does not.
+    /// Whether the reorder buffer has the order that a join by a foreign key needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sorts_subscriptions: bool,
 }
@@ -60,16 +55,23 @@ impl InputProgress {
 
     /// The greatest event time among the partition's processed rows.
     pub fn partition_ms(&self) -> Option<i64> {
-        let earlier = [self.limit_ms, self.greatest_present_ms].into_iter().flatten();
-        earlier
+        self.limit_ms
+            .into_iter()
             .chain(self.stream_time_ms)
             .min()
             .filter(|time_ms| *time_ms > i64::MIN)
     }
 
-    /// Returns `None` for an offset that a tool or a version before 0.4.0 has committed.
+    /// Returns `None` for an offset that was committed without it, such as by a tool.
     pub fn decode(committed: &CommittedOffset) -> Option<InputProgress> {
-        let progress: InputProgress = serde_json::from_str(&committed.metadata).ok()?;
+        let mut progress: InputProgress = serde_json::from_str(&committed.metadata).ok()?;
+        let present: PresentTimes = serde_json::from_str(&committed.metadata).ok()?;
+        progress.latest_ms = present.latest_present_ms.or(progress.latest_ms);
+        progress.limit_ms = progress
+            .limit_ms
+            .into_iter()
+            .chain(present.greatest_present_ms)
+            .min();
         (progress.processed == committed.offset).then_some(progress)
     }
 

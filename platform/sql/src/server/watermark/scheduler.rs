@@ -72,8 +72,8 @@ pub struct InputScheduler {
     holds_results: bool,
     /// By input topic, the rows that tables have lost there or upstream.
     gone: BTreeMap<Str, GoneVersions>,
-    /// Whether the buffer may have subscriptions or responses in the order of 0.4.0, which no new record may overtake.
-    has_old_buffer: bool,
+    /// Whether the buffer may have subscriptions or responses in the order of their arrival, which no new record may overtake.
+    has_unsorted_subscriptions: bool,
     now_ms: i64,
 }
 
@@ -95,7 +95,7 @@ impl InputScheduler {
         let gone = progress
             .iter()
             .filter_map(|((topic, _), progress)| Some((topic.clone(), progress.gone?)));
-        let is_old = |progress: &InputProgress| {
+        let is_unsorted = |progress: &InputProgress| {
             progress.processed < progress.position && !progress.sorts_subscriptions
         };
         InputScheduler {
@@ -104,7 +104,7 @@ impl InputScheduler {
                 .map(|(input, progress)| InputState::new(input, *progress))
                 .collect(),
             gone: gone.collect(),
-            has_old_buffer: progress.iter().any(|(_, progress)| is_old(progress)),
+            has_unsorted_subscriptions: progress.iter().any(|(_, progress)| is_unsorted(progress)),
             partition_group,
             plan: Arc::default(),
             sorters: [BufferKeys::Main, BufferKeys::Left].map(InputSorter::new),
@@ -158,7 +158,7 @@ impl InputScheduler {
                 (0..self.inputs.len()).filter(|at| usize::from(self.inputs[*at].subscribes) == stage);
             sorter.restart(members.collect());
         }
-        self.has_old_buffer &= self.joins_by_foreign_key();
+        self.has_unsorted_subscriptions &= self.joins_by_foreign_key();
         self.tracker = WatermarkTracker::default();
         let sources = self
             .inputs
@@ -395,14 +395,12 @@ impl InputScheduler {
             processed: input.processed.min(position),
             position,
             latest_ms: input.latest_ms,
-            latest_present_ms: None,
-            greatest_present_ms: None,
             stream_time_ms,
             is_ordered: is_present && (sorts || !input.plan.is_derived) && !self.plan.reads_delayed_rows,
             held_ms: self.held_ms,
             limit_ms: (input.time_ms < stream_time_ms).then(|| input.time_ms.unwrap_or(i64::MIN)),
             gone: input.gone,
-            sorts_subscriptions: self.joins_by_foreign_key() && !self.has_old_buffer,
+            sorts_subscriptions: self.joins_by_foreign_key() && !self.has_unsorted_subscriptions,
         }
     }
 
@@ -459,7 +457,7 @@ impl InputScheduler {
         } else {
             self.plan.subscribing.as_deref()
         };
-        plan.is_some_and(|plan| plan.sorts) && !self.has_old_buffer
+        plan.is_some_and(|plan| plan.sorts) && !self.has_unsorted_subscriptions
     }
 
     fn sorting(&self) -> impl DoubleEndedIterator<Item = &InputSorter> {
@@ -555,7 +553,7 @@ impl InputScheduler {
     /// Notes that the task has written all output of the record in hand.
     fn finish_record(&mut self) {
         self.is_unfinished = false;
-        self.has_old_buffer &= !self.sorters[MAIN].is_empty();
+        self.has_unsorted_subscriptions &= !self.sorters[MAIN].is_empty();
         let Some(record) = self.in_hand.take() else { return };
         let stage = usize::from(self.inputs[record.input].subscribes);
         self.sorters[stage].end_round(&mut self.inputs);
