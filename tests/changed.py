@@ -23,7 +23,7 @@ from levels import ROOT, SAMPLES, files_of, gate_suites, source_files
 
 # The broker runs without these crates. A test that uses one has such text: a setting, a command or a route.
 PARTS = {
-    "klamm-connect": r"klamm\.connect\.|\"connect(or)?\"",
+    **dict.fromkeys(("klamm-connect", "klamm-connect-runtime", "klamm-connectors"), r"klamm\.connect\.|\"connect(or)?\""),
     "klamm-console": r"klamm\.console\.|/api/v1/",
     "klamm-formats": r"klamm\.registry\.",
     "klamm-operator": r"\"operator\"",

@@ -5,12 +5,12 @@ use klamm_protocol::ids::BrokerId;
 use klamm_storage::sys::Shortage;
 use klamm_storage::{IoCompletion, IoJob};
 
+use crate::codec::{Inbound, Outbound};
 use crate::connection::{PartReply, ShardMessage};
-use crate::control_event::ControlEvents;
 use crate::job::{Job, JobDone};
 use crate::loggers::Loggers;
 use crate::peers::{PeerCall, PeerReply};
-use crate::router::{Inbound, Outbound};
+use crate::shard_report::ControlEvents;
 use crate::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, RequestId, ShardId, Sharding};
 
 /// Something that happened.

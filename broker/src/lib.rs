@@ -5,56 +5,52 @@
 //! production and the simulator in tests. Raft and the controller are a second state machine, [`Quorum`]. Produce and
 //! Fetch go to the [`Shard`]s, which a driver can run in parallel.
 //!
-//! Read on in [`router`] (the supported APIs), [`control_plane`] (the event loop) and `api/` (one file per API).
+//! Read on in [`codec`] (the supported APIs), [`control_plane`] (the event loop) and `api/` (one file per API).
 
 mod addresses;
-mod allowance;
 pub mod api;
 mod audit;
 mod backup;
-mod budget;
+mod base;
+mod client_quota;
+pub mod codec;
 pub mod config;
 pub mod connection;
 mod context;
-mod control_event;
 pub mod control_plane;
 pub mod coordinator;
-mod deadlines;
 mod event;
+pub mod event_router;
 mod gate;
-mod ids;
 mod job;
-mod leaf_mutex;
 mod lease;
-mod limits;
 mod log_dirs;
 pub mod loggers;
 pub mod login;
 mod metadata;
 pub mod peers;
 mod quorum;
-mod quota;
-mod random;
 mod relay;
 mod replica;
-pub mod router;
-pub mod routing;
 pub mod server;
+mod shard_report;
 mod share;
-mod small_list;
 mod state_memory;
 mod telemetry;
 mod waiting;
 
-pub use control_event::ControlEvents;
 pub use control_plane::startup::StartError;
 pub use control_plane::{ControlPlane, Shard, ShardGuard, StateMachines};
 pub use event::{Effect, Event, FromQuorum, ProduceStage, ToQuorum};
-pub use ids::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding};
 pub use job::{Job, JobDone};
 pub use metadata::departure::cluster_state;
 pub use quorum::Quorum;
-pub use quota::ThrottleStats;
+
+pub use base::ids::{
+    CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding,
+};
+pub use client_quota::ThrottleStats;
+pub use shard_report::ControlEvents;
 
 #[cfg(test)]
 mod tests;

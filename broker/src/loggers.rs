@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const ROOT: &str = "root";
 
 /// The loggers that every broker has besides [`ROOT`].
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "kafka.authorizer.logger",
     "kafka.request.logger",
     "klamm",
@@ -25,6 +25,7 @@ const NAMES: [&str; 15] = [
     "klamm_security",
     "klamm_sql",
     "klamm_storage",
+    "klamm_support",
     "raft",
 ];
 

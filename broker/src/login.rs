@@ -13,9 +13,9 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Identity;
 use klamm_security::sasl::{self, CredentialStore, Mechanism, SaslExchange, SaslStep};
 
-use crate::Now;
 use crate::api::api_versions;
-use crate::router::{self, Inbound, Outbound, Request, Response};
+use crate::codec::{Inbound, Outbound, Request, Response};
+use crate::{Now, codec};
 
 /// Least time between two renewals.
 const RENEWAL_PAUSE_MS: u64 = 1000;
@@ -115,7 +115,7 @@ impl LoginReply {
     /// The bytes with their length. Empty if the response cannot be encoded.
     pub fn to_bytes(&self) -> Vec<Bytes> {
         match self {
-            LoginReply::Answer(outbound) => router::encode(outbound).unwrap_or_default(),
+            LoginReply::Answer(outbound) => codec::encode(outbound).unwrap_or_default(),
             LoginReply::Token(token) => {
                 let length = i32::try_from(token.len()).unwrap_or(0);
                 vec![length.to_be_bytes().to_vec().into(), token.clone().into()]
@@ -162,7 +162,7 @@ impl Login {
     pub fn take(&mut self, frame: Bytes, context: &LoginContext<'_>) -> LoginStep {
         match std::mem::replace(&mut self.state, LoginState::Ended) {
             LoginState::Bare(exchange) => self.take_token(exchange, &frame, context),
-            state => match router::decode(frame) {
+            state => match codec::decode(frame) {
                 Ok(inbound) => self.take_request(state, &inbound, context),
                 Err(refusal) => out(LoginFailure::Request(refusal.to_string())),
             },
@@ -244,8 +244,7 @@ impl Login {
                     }
                     _ => None,
                 };
-                let name =
-                    router::served(inbound.header.api_key).map_or("of an unknown type", |row| row.name);
+                let name = codec::served(inbound.header.api_key).map_or("of an unknown type", |row| row.name);
                 let failure = LoginFailure::Request(format!("unexpected request {name}"));
                 LoginStep::Out { reply, failure }
             }

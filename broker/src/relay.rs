@@ -18,12 +18,12 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Identity;
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
-use crate::ConnectionInfo;
+use crate::codec::nodes::NodeRequest;
+use crate::codec::{Request, Response};
 use crate::config::BrokerConfig;
 use crate::coordinator::group::partition_of_key;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use crate::router::nodes::NodeRequest;
-use crate::router::{self, Request, Response};
+use crate::{ConnectionInfo, codec};
 
 /// The API key of Forward. Without a request in it, it names the client of all later requests of its connection.
 pub(crate) const INTRODUCTION: i16 = 20003;
@@ -246,7 +246,7 @@ pub(crate) fn introduced(
     if !frame.starts_with(&INTRODUCTION.to_be_bytes()) || !is_broker(config, image, sender) {
         return None;
     }
-    let Request::Node(request) = router::nodes::decode(frame.clone()).ok()?.request else {
+    let Request::Node(request) = codec::nodes::decode(frame.clone()).ok()?.request else {
         return None;
     };
     let NodeRequest::Forward(told) = *request else {

@@ -10,11 +10,11 @@ mod ledger;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use klamm_client::memory;
-
-use crate::config::BrokerConfig;
+use klamm_support::memory;
 pub(crate) use ledger::MemoryLedger;
 use ledger::ShareAccount;
+
+use crate::config::BrokerConfig;
 
 /// The memory of a replica whose log is open, and of a partition in the metadata alone.
 const REPLICA_BYTES: usize = 6 << 10;

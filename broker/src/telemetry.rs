@@ -13,11 +13,11 @@ use klamm_consensus::image::Configs;
 use klamm_protocol::{CollectMap, ErrorCode, Str, Uuid};
 
 use crate::ConnectionId;
+use crate::base::limits::REPORTING_CLIENTS_MAX;
 use crate::config::{ClientMetricsConfig, ClientSelector};
 use crate::context::Context;
 use crate::job::pattern::Pattern;
 use crate::job::report::Samples;
-use crate::limits::REPORTING_CLIENTS_MAX;
 
 /// A client without a subscription asks again after this time.
 const INTERVAL_MS: u32 = 300_000;

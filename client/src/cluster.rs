@@ -7,12 +7,13 @@ use std::time::Duration;
 use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::{ErrorCode, Str};
+use klamm_support::sync::lock;
+use klamm_support::{Dial, Tcp};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionError;
 use crate::step::CallFuture;
-use crate::sync::lock;
-use crate::{Call, Connection, ConnectionPool, Dial, Error, Metadata, Tcp, TopicMetadata};
+use crate::{Call, Connection, ConnectionPool, Error, Metadata, TopicMetadata};
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -543,8 +544,9 @@ fn checked_address(address: &str) -> Result<String, Error> {
 
 #[cfg(test)]
 mod tests {
+    use klamm_support::DialFuture;
+
     use super::*;
-    use crate::DialFuture;
 
     /// Records the addresses. `silent:1` never responds, and any other refuses.
     #[derive(Debug, Default)]

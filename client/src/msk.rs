@@ -9,8 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use klamm_security::JaasEntry;
-
-use crate::security_settings::SecuritySettings;
+use klamm_support::security_settings::SecuritySettings;
 
 const HANDLER_SETTINGS: [&str; 2] = [
     "sasl.login.callback.handler.class",

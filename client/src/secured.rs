@@ -1,11 +1,10 @@
 //! [`SecureDialer`]: streams to brokers with TLS and a login, configured by Kafka's client settings.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::BytesMut;
 use klamm_protocol::frame::{decode_response_header, encode_request};
@@ -15,19 +14,19 @@ use klamm_protocol::{Decoder, ErrorCode, Message, Str};
 use klamm_security::sasl::{Mechanism, ScramClient, oauthbearer, plain};
 use klamm_security::tls::{KeyAndChain, KeyStores};
 use klamm_security::{JaasEntry, Secret};
+use klamm_support::key_watcher::{KeyWatcher, StoreFiles};
+use klamm_support::oauth::OAuthLogin;
+use klamm_support::outbound::host_of;
+use klamm_support::security_settings::{
+    SecuritySettings, SettingError, VERIFICATION, explain_error, invalid_setting,
+};
+use klamm_support::{Dial, DialFuture, LoginStream, Stream, Tcp, WebLogin, WebToken};
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
-use crate::dial::{Dial, DialFuture, LoginStream, Stream, Tcp, WebLogin, WebToken};
-use crate::key_watcher::{KeyWatcher, StoreFiles};
 use crate::msk::{self, MskSigner, MskSignerFactory};
-use crate::oauth::OAuthLogin;
-use crate::outbound::host_of;
-use crate::security_settings::{
-    SecuritySettings, SettingError, VERIFICATION, explain_error, invalid_setting,
-};
 
 /// The largest response during SASL authentication, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -560,7 +559,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [key, ca] = ["key", "ca"].map(|name| folder.path().join(name).display().to_string());
         let days_ago = |days: i64| Validity {
-            now_ms: crate::clock::unix_ms() - days * 86_400_000,
+            now_ms: klamm_support::clock::unix_ms() - days * 86_400_000,
             days: 2,
         };
         let authority = Authority::new("ca", days_ago(0)).unwrap();
@@ -577,7 +576,7 @@ mod tests {
         let secured = settings(&[("security.protocol", "SSL"), stores[0], stores[1]]).unwrap();
         let first = secured.keys.current().await.tls.unwrap();
         let refusals = || {
-            let all = crate::key_watcher::outgoing_refusals().into_iter();
+            let all = klamm_support::key_watcher::outgoing_refusals().into_iter();
             Vec::from_iter(all.filter(|refusal| refusal.contains(&key) || refusal.contains(&ca)))
         };
         issue(days_ago(5));

@@ -1,51 +1,31 @@
 //! The binary: parses the command line, and runs a command.
 //!
-//! `settings` reads the file, environment and command line, and `config_loader` combines them. `broker` runs the
-//! broker, `admin` serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems, `dev`
-//! runs throw-away clusters, `handover` takes over Kafka's data directory, `memory` returns unused memory, `operator`
-//! runs clusters on Kubernetes, `print` shows settings, `help` arranges `--help`, and `suggestions` corrects invalid
-//! command lines. `recover` rescues a cluster that has lost its majority, and `restore` one that has lost everything.
-//! `klamm_cli` has the commands for running clusters, and `klamm_broker::config` defines the settings.
+//! `node` runs the broker with its `settings` and its `bucket`, `admin` serves its health and metrics, and `parts` starts the
+//! platform's parts. `process` has the log and the limits of the process. `commands` has the commands that work on a node's
+//! files, and `klamm_cli` those for a running cluster.
 
 mod admin;
-mod audit;
-mod balance;
-mod broker;
 mod bucket;
-mod config_loader;
-mod descriptors;
-mod dev;
-mod doctor;
-mod formation;
-mod handover;
-mod help;
-mod link_thread;
-mod logging;
-mod memory;
-mod memory_limit;
-#[cfg(feature = "operator")]
-mod operator;
+mod commands;
+mod node;
 mod parts;
 mod primary_hold;
-mod print;
-mod recover;
-mod restore;
+mod process;
 mod settings;
-mod suggestions;
-mod summary;
-mod traces;
 mod version;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use klamm_broker::router::SERVED;
+use klamm_broker::codec::SERVED;
 use klamm_cli::ServedApi;
 
-use self::broker::BrokerArgs;
-use self::recover::Recover;
+use self::commands::{dev, doctor, handover, help, print, restore, suggestions};
+use self::process::memory;
 use self::version::VERSION_AND_BUILD;
+use crate::commands::recover::Recover;
+use crate::node::BrokerArgs;
 
 /// A Kafka-compatible broker in one binary.
 #[derive(Debug, Parser)]
@@ -90,7 +70,7 @@ enum Command {
     Proxy(parts::standalone_proxy::ProxyArgs),
     /// Run the Kubernetes operator.
     #[cfg(feature = "operator")]
-    Operator(operator::Operator),
+    Operator(commands::operator::Operator),
     /// Generate a shell completion script.
     Completions {
         /// Name of the shell.
@@ -156,7 +136,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "proxy")]
         Some(Command::Proxy(arguments)) => klamm_cli::run(parts::standalone_proxy::run(arguments)),
         #[cfg(feature = "operator")]
-        Some(Command::Operator(arguments)) => klamm_cli::run(operator::run(arguments)),
+        Some(Command::Operator(arguments)) => klamm_cli::run(commands::operator::run(arguments)),
         Some(Command::Completions { shell }) => print::completions(shell, &mut commands()),
         Some(Command::ManPages { directory }) => {
             print::man_pages(help::for_manual_page(commands()), &directory)
@@ -174,7 +154,7 @@ fn main() -> ExitCode {
             .and_then(suggestions::missing_file)
         {
             Some(problem) => Err(problem),
-            None => broker::run(&cli.run),
+            None => node::run(&cli.run),
         },
     };
     exit_code(result)

@@ -8,13 +8,13 @@ use std::time::Duration;
 use klamm_broker::server::Observer;
 use klamm_client::Options;
 use klamm_client::admin::ConfigChange;
-use klamm_client::clock::unix_ms;
 use klamm_consensus::{ConfigResource, MetadataImage};
-use klamm_standby::{ASSUMED, CONFIRMED, RoleCheck, StoredRole};
+use klamm_mirror_decisions::{ASSUMED, CONFIRMED, RoleCheck, StoredRole};
+use klamm_support::clock::unix_ms;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::link_thread::LinkThread;
+use crate::process::link_thread::LinkThread;
 
 /// In the first log directory, the file with the time at which this broker last ran as a confirmed primary.
 const CONFIRMED_FILE: &str = "klamm.standby.confirmed";
@@ -134,7 +134,7 @@ async fn check_role(observer: Observer, options: Options, trust: &watch::Sender<
             );
             let (options, cluster_id) = (options.clone(), image.cluster_id.to_string());
             proof = Some(LinkThread::spawn(async move || {
-                klamm_link::await_own_proof(options, cluster_id).await
+                klamm_mirror_shell::await_own_proof(options, cluster_id).await
             }));
         }
         let needs_timer = !check.is_confirmed() || role_in(&observer.image()).is_linked_primary();
@@ -178,7 +178,7 @@ fn role_changes(check: &RoleCheck, confirmed: Option<bool>, image: &MetadataImag
 }
 
 async fn store_role(options: Options, changes: Vec<ConfigChange>) {
-    if let Err(error) = klamm_link::store_role(options, &changes).await {
+    if let Err(error) = klamm_mirror_shell::store_role(options, &changes).await {
         tracing::warn!("standby: {CONFIRMED} or {ASSUMED} cannot be set at present: {error}");
     }
     tokio::time::sleep(STORE_PAUSE).await;

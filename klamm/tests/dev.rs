@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -4,8 +4,6 @@ use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::running::{Broker, PATIENCE, api_versions, correlation_id, framed, header, is_closed, read_frame};
-use klamm_client::clock::{unix_ms, unix_us};
 use klamm_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
@@ -16,6 +14,9 @@ use klamm_protocol::messages::produce::{
 };
 use klamm_protocol::record::{BatchBuilder, Compression};
 use klamm_protocol::{Decoder, ErrorCode, Message, Records, frame};
+use klamm_support::clock::{unix_ms, unix_us};
+
+use crate::running::{Broker, PATIENCE, api_versions, correlation_id, framed, header, is_closed, read_frame};
 
 const MIB: u64 = 1 << 20;
 

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::running::Broker;
-use klamm_client::{Dial, DialFuture, Options, Stream};
+use klamm_client::Options;
 use klamm_registry::{SchemaCandidate, Schemas};
+use klamm_support::{Dial, DialFuture, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+
+use crate::running::Broker;
 
 /// How a [`Gate`] treats responses.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,7 +90,7 @@ async fn a_registration_is_kept_also_when_the_request_before_it_was_given_up_whi
     gate.send_replace(GateMode::Pass);
 
     schemas.register("third", candidate("Third")).await.unwrap();
-    let elsewhere = Schemas::of(options(Arc::new(klamm_client::Tcp)));
+    let elsewhere = Schemas::of(options(Arc::new(klamm_support::Tcp)));
     let third = elsewhere.version("third", -1).await.unwrap();
     assert!(third.content.schema.contains("Third"));
 }

@@ -19,10 +19,10 @@ use klamm_security::acl::{Acl, AclFilter, NameFilter, Operation, PatternType, Pe
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::codec::Response;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
-use crate::router::Response;
 
 /// Kafka's wording, which users search for.
 const DISABLED_HERE: &str = "No Authorizer is configured on the broker";

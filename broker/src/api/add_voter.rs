@@ -10,8 +10,8 @@ use klamm_protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoter
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// How long the change may take while its client waits.

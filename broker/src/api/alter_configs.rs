@@ -13,13 +13,13 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::codec::{Request, Response};
 use crate::config::keys::is_tls_setting_of;
 use crate::config::{BrokerConfig, check_broker_config};
 use crate::context::Context;
 use crate::gate::{Authorization, DeniedEntries, ResponseFilter};
-use crate::ids::Waiter;
 use crate::metadata::refusal;
-use crate::router::{Request, Response};
 
 /// How long the controller may take. The request has no timeout of its own (Kafka: `request.timeout.ms`).
 const TIMEOUT_MS: u64 = 30_000;

@@ -7,10 +7,10 @@ use klamm_protocol::messages::api_versions::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::codec::nodes::{BETWEEN_NODES, FOR_TOOLS};
+use crate::codec::{SERVED, SupportedApi};
 use crate::config::Values;
 use crate::config::features::{FEATURES, FIRST_EPOCH, first_levels};
-use crate::router::nodes::{BETWEEN_NODES, FOR_TOOLS};
-use crate::router::{SERVED, SupportedApi};
 
 const API_VERSIONS: i16 = 18;
 

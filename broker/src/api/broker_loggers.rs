@@ -10,11 +10,11 @@ use klamm_protocol::messages::incremental_alter_configs::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::codec::Request;
 use crate::context::Context;
 use crate::event::Effect;
 use crate::gate::{Authorization, DeniedEntries, ResponseFilter};
 use crate::loggers::{LogLevel, Loggers, ROOT};
-use crate::router::Request;
 
 /// Kafka's number for this type of resource.
 pub(crate) const BROKER_LOGGER: i8 = 8;

@@ -19,8 +19,8 @@ use klamm_security::quota::{EntityFilter, EntityName, PartFilter, QuotaEntity, Q
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 const TIMEOUT_MS: u64 = 30_000;

@@ -13,11 +13,11 @@ use klamm_protocol::{CollectMap, ErrorCode, Str};
 use crate::RequestId;
 use crate::api::describe_configs;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::codec::Response;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 use crate::replica::Replicas;
-use crate::router::Response;
 
 /// A request that waits for the controller's decision.
 #[derive(Debug)]

@@ -26,14 +26,14 @@ use klamm_security::acl::{Operation, ResourceType};
 use klamm_security::{Identity, Token, TokenRefusal};
 
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::base::limits::{TOKEN_PRINCIPALS_BYTES_MAX, TOKENS_MAX};
+use crate::codec::Response;
 use crate::config::TokenConfig;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::gate::RequestContext;
-use crate::ids::Waiter;
-use crate::limits::{TOKEN_PRINCIPALS_BYTES_MAX, TOKENS_MAX};
 use crate::metadata::refusal;
-use crate::router::Response;
 
 const TIMEOUT_MS: u64 = 30_000;
 

@@ -14,8 +14,8 @@ use klamm_storage::LogKey;
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::Replicas;
 use crate::waiting::{WaitLimit, WaitTarget};

@@ -8,9 +8,9 @@ use klamm_protocol::messages::delete_topics::{
 };
 
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// The topics of a request that waits for the controller's decision.

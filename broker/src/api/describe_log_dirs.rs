@@ -15,12 +15,12 @@ use klamm_storage::sys::Space;
 
 use crate::IoQueueId;
 use crate::api::next::NextAction;
+use crate::base::limits::PART_ELEMENTS;
+use crate::codec::{DescribedLogs, Request, RequestContinuation, ResumePosition};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::job::Job;
-use crate::limits::PART_ELEMENTS;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
-use crate::router::{DescribedLogs, Request, RequestContinuation, ResumePosition};
 
 pub(crate) const KEY: i16 = 35;
 

@@ -8,9 +8,9 @@ use klamm_protocol::messages::{
     share_group_heartbeat, streams_group_describe, streams_group_heartbeat,
 };
 
+use crate::codec::{Request, Response};
 use crate::config::features::{Feature, GROUP_VERSION, SHARE_VERSION, STREAMS_VERSION};
 use crate::context::Context;
-use crate::router::{Request, Response};
 
 /// A response with the error for the request as a whole.
 macro_rules! whole {

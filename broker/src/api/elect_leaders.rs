@@ -9,8 +9,8 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// A request that waits for the controller's decision.

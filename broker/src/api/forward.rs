@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use klamm_protocol::frame;
 
+use crate::codec::Request;
 use crate::connection::Caller;
-use crate::router::Request;
 
 /// How long to look for a controller.
 pub(crate) const TIMEOUT_MS: u64 = 30_000;

@@ -12,14 +12,14 @@ use klamm_protocol::messages::metadata::{
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::api::liveness::BrokerLiveness;
+use crate::base::limits::PART_ELEMENTS;
+use crate::codec::{Request, RequestContinuation, ResumePosition};
 pub(crate) use crate::config::is_valid_name;
 use crate::connection::Caller;
 use crate::context::Context;
 pub(crate) use crate::gate::{CLUSTER_OPERATIONS, OPERATIONS_OMITTED, TOPIC_OPERATIONS};
-use crate::limits::PART_ELEMENTS;
 use crate::metadata::brokers::BrokerList;
 use crate::metadata::internal_topics::is_internal;
-use crate::router::{Request, RequestContinuation, ResumePosition};
 
 pub(crate) const KEY: i16 = 3;
 

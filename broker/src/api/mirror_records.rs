@@ -9,12 +9,12 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::codec::mirrored::MirrorCall;
+use crate::codec::produced::BatchRejection;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::replica::Replicas;
-use crate::router::mirrored::MirrorCall;
-use crate::router::produced::BatchRejection;
 use crate::waiting::WaitLimit;
 
 /// How long the replicas may take.

@@ -1,7 +1,7 @@
 //! What to do next with a request.
 
 use crate::CloseReason;
-use crate::router::Response;
+use crate::codec::Response;
 
 /// What a handler returns, for a request or for the result that the request has waited for.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(crate) enum NextAction<T> {
     NoResponse,
     /// The request failed, but has no response that could say so: close its connection.
     Close(CloseReason),
-    /// Keep this state until the awaited result arrives for the handler's [`Waiter`](crate::ids::Waiter).
+    /// Keep this state until the awaited result arrives for the handler's [`Waiter`](crate::base::ids::Waiter).
     Wait(T),
 }
 

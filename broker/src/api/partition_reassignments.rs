@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use klamm_consensus::{ApiError, ControllerRequest, ControllerResponse, MetadataImage, Topic};
-use klamm_protocol::ids::BrokerId;
-use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::ids::{BrokerId, TopicPartition};
 use klamm_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
     ReassignableTopicResponse,
@@ -18,8 +17,8 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// A request that waits for the controller's decision.

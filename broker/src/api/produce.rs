@@ -14,32 +14,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_protocol::ids::TopicId;
 use klamm_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse, ProduceResponse,
     TopicProduceResponse,
 };
 use klamm_protocol::record::{Batch, ValidatedBatch, legacy};
-use klamm_protocol::{CollectMap, ErrorCode, Str, ids::TopicId};
+use klamm_protocol::{CollectMap, ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::CloseReason;
 use crate::api::leader_hints::node_endpoints;
 use crate::api::next::NextAction;
+use crate::base::limits::EXTRA_PARTITIONS_MAX;
+use crate::base::small_list::SmallList;
+use crate::codec::produced::{
+    BATCHES_SINCE, BatchRejection, ProduceCall, ProducePartition, ProducedRecords, transactional_producer,
+};
 use crate::connection::Caller;
 use crate::connection::old_clients::Conversion;
 use crate::context::Context;
-use crate::control_event::{ControlEvent, TransactionStart};
 use crate::event::{Effect, ProduceStage};
 use crate::job::Job;
 use crate::job::prepare::{PreparedBatch, TopicRules, UnpreparedBatch};
-use crate::limits::EXTRA_PARTITIONS_MAX;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::durability::confirms_to_source;
 use crate::replica::{AppendResult, ReplicaShard};
-use crate::router::produced::{
-    BATCHES_SINCE, BatchRejection, ProduceCall, ProducePartition, ProducedRecords, transactional_producer,
-};
-use crate::small_list::SmallList;
+use crate::shard_report::{ControlEvent, TransactionStart};
 use crate::waiting::{WaitLimit, WaitTarget};
 
 pub(crate) const KEY: i16 = 0;

@@ -9,8 +9,8 @@ use klamm_protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, Remove
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// How long the change may take while its client waits.

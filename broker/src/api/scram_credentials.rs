@@ -19,9 +19,9 @@ use klamm_security::sasl::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, Scra
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::base::limits::SCRAM_CHANGES_MAX;
 use crate::context::Context;
-use crate::ids::Waiter;
-use crate::limits::SCRAM_CHANGES_MAX;
 use crate::metadata::refusal;
 
 /// Most bytes of a salt. Kafka's tools create 26.

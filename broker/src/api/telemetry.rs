@@ -9,12 +9,12 @@ use klamm_protocol::record::Compression;
 use klamm_protocol::{ErrorCode, Uuid};
 
 use crate::api::next::NextAction;
+use crate::base::random;
 use crate::connection::Caller;
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::job::Job;
 use crate::job::report::{ReadReport, ReportDone};
-use crate::random;
 use crate::telemetry::{Reporter, Telemetry};
 
 /// The compressions that clients may use, the preferred one first.

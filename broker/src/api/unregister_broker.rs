@@ -7,8 +7,8 @@ use klamm_protocol::messages::unregister_broker::{UnregisterBrokerRequest, Unreg
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// How long the change may take while its client waits.

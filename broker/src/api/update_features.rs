@@ -8,9 +8,9 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
 use crate::config::features::{Feature, FeatureEffect};
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// Longer than the name of any feature. Messages repeat the name.

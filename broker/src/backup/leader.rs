@@ -13,11 +13,11 @@ use klamm_storage::tier::Bucket;
 
 use super::grace_periods::GracePeriods;
 use super::uploads::{BackupUploads, UploadedState, named};
+use crate::base::deadlines::earliest;
+use crate::base::limits::BACKUP_HOLD_MS;
 use crate::context::{Context, CutHolder};
-use crate::deadlines::earliest;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, LeaderOutcome, Task};
-use crate::limits::BACKUP_HOLD_MS;
 use crate::replica::Replicas;
 
 /// A backup is given up if its coordinator is silent for this long.

@@ -19,8 +19,8 @@ use klamm_protocol::standby::{CutReport, CutReportPartition, CutReportTopic, dec
 use klamm_storage::LogKey;
 
 use super::uploads::named;
+use crate::base::limits::BACKUP_HOLD_MS;
 use crate::context::{Context, CutHolder};
-use crate::limits::BACKUP_HOLD_MS;
 use crate::metadata::brokers::peer;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::is_internal;

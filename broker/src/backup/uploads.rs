@@ -12,11 +12,11 @@ use klamm_storage::backup::{
 use klamm_storage::tier::{Bucket, UploadResult};
 
 use super::retention::rewrite_period;
-use crate::budget::BackgroundTask;
+use crate::base::limits::{BACKUP_KEPT_MS, TIER_WRITES_AT_ONCE};
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, Task};
-use crate::limits::{BACKUP_KEPT_MS, TIER_WRITES_AT_ONCE};
 use crate::replica::{Partition, PartitionCut, Replicas};
 
 /// The most logs in one pack.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use klamm_client::memory;
 use klamm_protocol::CollectMap;
+use klamm_support::memory;
 
 use super::cluster::ClusterConfig;
 use super::group_config::{CONSUMER, GroupTimes, SHARE, STREAMS, ShareRules, StreamsRules};
@@ -17,7 +17,7 @@ use super::tier::TierConfig;
 use super::topic_config::TopicConfig;
 use super::traces::TraceConfig;
 use super::values::Values;
-use crate::limits::{LIMIT_BYTES_PER_CONNECTION, RECORD_BUFFER_BYTES_MIN};
+use crate::base::limits::{LIMIT_BYTES_PER_CONNECTION, RECORD_BUFFER_BYTES_MIN};
 
 /// Most files of logs that stay open, if the process may open that many.
 const OPEN_FILES_MAX: usize = 4_096;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use klamm_protocol::Str;
 use klamm_protocol::frame::RequestHeader;
 
+use crate::codec::ResumePosition;
 use crate::connection::old_clients::Sender;
-use crate::router::ResumePosition;
 use crate::{ConnectionInfo, RequestId};
 
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Caller {
     pub held_until_ms: u64,
     /// Whether other shards have parts of the request too, so that the response goes to the connection's splitter.
     pub is_part: bool,
-    /// Set if this is the [`RequestContinuation`](crate::router::RequestContinuation) of a request.
+    /// Set if this is the [`RequestContinuation`](crate::codec::RequestContinuation) of a request.
     pub resumes: Option<Box<ResumePosition>>,
 }
 

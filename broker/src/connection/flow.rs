@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use super::order::Connection;
-use crate::limits::{FRAME_PROGRESS, GATHERED_BYTES_MAX, HELD_BYTES_MAX, LARGE_WAIT, RESPONSE_PROGRESS};
+use crate::base::limits::{
+    FRAME_PROGRESS, GATHERED_BYTES_MAX, HELD_BYTES_MAX, LARGE_WAIT, RESPONSE_PROGRESS,
+};
 
 /// The minimum rate at which a frame must arrive while other connections wait for its memory or slot, and the
 /// grace period before that rate applies.

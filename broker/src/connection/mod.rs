@@ -18,4 +18,4 @@ pub use order::{Connection, is_produce};
 pub use split::{Metadata, PartReply, ShardMessage, Splitter, SplitterStep};
 
 /// Most requests of one connection without a sent response.
-pub const WAITING_MAX: usize = crate::limits::IN_FLIGHT_MAX;
+pub const WAITING_MAX: usize = crate::base::limits::IN_FLIGHT_MAX;

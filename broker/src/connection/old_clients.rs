@@ -11,7 +11,7 @@ use std::sync::Arc;
 use klamm_protocol::Str;
 use klamm_protocol::messages::describe_cluster::{self, OldClientUse};
 
-use crate::router::served;
+use crate::codec::served;
 use crate::{ConnectionId, Now};
 
 /// Most uses that are counted separately.
@@ -320,7 +320,7 @@ fn shortened(name: &Str) -> Str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::router::SERVED;
+    use crate::codec::SERVED;
 
     const CLIENT: ConnectionId = ConnectionId(1);
 

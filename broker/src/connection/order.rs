@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::Splitter;
 use super::pipeline::{self, FetchPipeline};
-use crate::limits::IN_FLIGHT_MAX;
-use crate::router::chunks::{self, ChunkedRequest};
-use crate::router::{Inbound, Outbound, Request, Response};
+use crate::base::limits::IN_FLIGHT_MAX;
+use crate::codec::chunks::ChunkedRequest;
+use crate::codec::{Inbound, Outbound, Request, Response, chunks};
 
 /// The API keys of Produce and Fetch.
 const PRODUCE: [u8; 2] = [0, 0];
@@ -275,12 +275,13 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::router::RequestCost;
     use klamm_protocol::frame::RequestHeader;
     use klamm_protocol::messages::api_versions::ApiVersionsResponse;
     use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
     use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+
+    use super::*;
+    use crate::codec::RequestCost;
 
     fn frame(key: u16) -> Bytes {
         Bytes::copy_from_slice(&key.to_be_bytes())

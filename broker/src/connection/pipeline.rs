@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use klamm_protocol::Str;
 use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, PartitionData};
 
-use crate::router::{Inbound, Request, RequestCost};
+use crate::codec::{Inbound, Request, RequestCost};
 
 /// The rack of a pipelined Fetch. A follower has no other use for that field.
 pub(crate) const PIPELINED: Str = Str::from_static("klamm.pipelined");

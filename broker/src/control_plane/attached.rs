@@ -8,7 +8,7 @@ use crate::connection::{Metadata, Splitter};
 use crate::control_plane::ControlPlane;
 use crate::control_plane::shard::Shard;
 use crate::event::{Effect, Event};
-use crate::routing::{EventQueue, EventRouter, RoutingDriver};
+use crate::event_router::{EventQueue, EventRouter, RoutingDriver};
 use crate::{ConnectionId, Now, ShardId, Sharding};
 
 /// The shards and splitters of a control plane that runs them itself. The control plane holds all partitions.

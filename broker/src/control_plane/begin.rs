@@ -9,16 +9,17 @@ use klamm_storage::LogKey;
 
 use crate::api::liveness::BrokerLiveness;
 use crate::api::next::NextAction;
-use crate::api::share;
 use crate::api::{
     acls, add_voter, alter_configs, alter_replica_log_dirs, api_versions, broker_loggers, client_quotas,
     create_partitions, create_topics, delegation_tokens, delete_records, delete_topics, describe_cluster,
     describe_configs, describe_log_dirs, describe_producers, describe_topic_partitions, disabled_groups,
     elect_leaders, find_coordinator, list_config_resources, list_offsets, metadata, mirror_records,
-    offset_for_leader_epoch, partition_reassignments, sasl, scram_credentials, telemetry, unregister_broker,
-    update_features,
+    offset_for_leader_epoch, partition_reassignments, sasl, scram_credentials, share, telemetry,
+    unregister_broker, update_features,
 };
-use crate::backup;
+use crate::base::ids::Waiter;
+use crate::codec::nodes::NodeRequest;
+use crate::codec::{Inbound, Request, RequestContinuation, Response, ResumePosition};
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::PendingState;
@@ -27,13 +28,10 @@ use crate::coordinator::share::StateRpc;
 use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
 use crate::event::{Effect, Event, ToQuorum};
 use crate::gate::{self, Authorization, PendingAudit, ResponseFilter, quota};
-use crate::ids::Waiter;
 use crate::job::Job;
 use crate::metadata::brokers::BrokerList;
 use crate::replica::OPEN_TIMEOUT_MS;
-use crate::router::nodes::NodeRequest;
-use crate::router::{Inbound, Request, RequestContinuation, Response, ResumePosition};
-use crate::{CloseReason, RequestId};
+use crate::{CloseReason, RequestId, backup};
 
 const LIST_GROUPS: i16 = 16;
 const LIST_TRANSACTIONS: i16 = 66;

@@ -5,12 +5,12 @@ use klamm_protocol::messages::fetch::FetchResponse;
 
 use crate::api::fetch::repair::RepairFetch;
 use crate::api::next::NextAction;
+use crate::codec::served;
 use crate::connection::old_clients::Sender;
-use crate::control_event::ControlEvent;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::PendingState;
 use crate::coordinator::transaction::{EPOCH_BUMP, TxnPartitionsRequest};
-use crate::router::served;
+use crate::shard_report::ControlEvent;
 
 impl ControlPlane {
     pub(super) fn on_control_event(&mut self, control_event: ControlEvent) {

@@ -14,14 +14,14 @@ use super::requests::{KeptRequest, PendingRequests, PendingState};
 use crate::api::forward::{self, ForwardedRequest};
 use crate::api::next::NextAction;
 use crate::api::{describe_quorum, remove_voter};
+use crate::codec::{Outbound, Request, Response};
 use crate::connection::{Caller, Splitter};
 use crate::control_plane::ControlPlane;
 use crate::event::Effect;
 use crate::metadata::cluster::{controller_at, is_alone};
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, PeerResponse};
-use crate::router::{self, Outbound, Request, Response};
-use crate::{ConnectionInfo, RequestId};
+use crate::{ConnectionInfo, RequestId, codec};
 
 impl ControlPlane {
     /// Whether this node is the active controller.
@@ -92,7 +92,7 @@ impl ControlPlane {
         let Some(kept) = kept.filter(|_| self.connections.contains_key(&id.connection)) else {
             return Some(caller);
         };
-        let Ok(inbound) = router::decode(Bytes::from(kept.parts.concat()).slice(4..)) else {
+        let Ok(inbound) = codec::decode(Bytes::from(kept.parts.concat()).slice(4..)) else {
             return Some(caller);
         };
         // The filters of the handler's first run belong to a response that does not come.
@@ -225,7 +225,7 @@ impl ControlPlane {
                 ..ForwardResponse::default()
             })
         };
-        let Ok(inbound) = router::decode(request.request) else {
+        let Ok(inbound) = codec::decode(request.request) else {
             return refuse(ErrorCode::UNSUPPORTED_VERSION);
         };
         if !self.is_controller() && !matches!(inbound.request, Request::TxnOffsetCommit(_)) {
@@ -258,7 +258,7 @@ impl ControlPlane {
 
     /// Wraps the response to a forwarded request.
     pub(super) fn wrap(&self, outbound: &Outbound) -> ForwardResponse {
-        match router::encode(outbound) {
+        match codec::encode(outbound) {
             Ok(parts) => ForwardResponse {
                 error_code: ErrorCode::NONE,
                 metadata_index: self.cx.metadata_index.cast_signed(),

@@ -15,9 +15,9 @@ use klamm_protocol::messages::alter_user_scram_credentials::{
 use klamm_security::Identity;
 use klamm_security::sasl::{Mechanism, ScramCredential};
 
+use crate::base::ids::Waiter;
 use crate::config::FirstUser;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::metadata::cluster::controller_at;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel};

@@ -11,18 +11,17 @@ use klamm_protocol::Str;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::LogKey;
 
-use crate::RequestId;
 use crate::api::{find_coordinator, metadata};
+use crate::base::limits::{HELD_REQUESTS_MAX, PART_ELEMENTS};
+use crate::codec::Request;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::PendingState;
 use crate::coordinator::group::partition_of_key;
-use crate::limits::{HELD_REQUESTS_MAX, PART_ELEMENTS};
 use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::is_internal;
-use crate::relay;
-use crate::router::Request;
+use crate::{RequestId, relay};
 
 /// How long a request for a coordinator waits for its internal topic, which another broker may know a moment earlier.
 const PROPAGATION_MS: u64 = 500;

@@ -10,13 +10,13 @@ use klamm_protocol::messages::nodes::FollowMetadataRequest;
 use klamm_storage::bug::PlantedBug;
 
 use crate::CloseReason;
+use crate::codec::Request;
 use crate::context::Context;
 use crate::control_plane::ControlPlane;
 use crate::event::Effect;
 use crate::lease::lease_session_ms;
 use crate::metadata::cluster::{controller_at, has_session, is_alone};
 use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
-use crate::router::Request;
 
 /// How long a voter's response may take.
 const TIMEOUT_MS: u64 = 500;

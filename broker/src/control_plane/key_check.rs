@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::requests::PendingState;
 use crate::api::alter_configs::{self, KeyChange};
+use crate::codec::{Request, Response};
 use crate::config::BrokerConfig;
 use crate::config::providers::ConfigProviders;
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::job::Job;
-use crate::router::{Request, Response};
 
 /// Reads the keys that these listeners would have with these settings, and returns why they cannot be used. It blocks.
 pub(crate) type KeyCheck = Arc<dyn Fn(&BrokerConfig, &[String]) -> Result<(), String> + Send + Sync>;

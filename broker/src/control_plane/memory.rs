@@ -1,6 +1,6 @@
 //! Keeps the node's [`MemoryLedger`] up to date with the metadata and with the memory of the process.
 
-use klamm_client::memory::MemoryPressure;
+use klamm_support::memory::MemoryPressure;
 
 use crate::context::Context;
 use crate::control_plane::ControlPlane;

@@ -20,10 +20,10 @@ use klamm_security::quota::QuotaKey;
 use klamm_storage::{LogKey, WriteTimeJob};
 
 pub use crate::backup::BackupMetrics;
+use crate::client_quota::ThrottleStats;
 use crate::connection::old_clients::Conversion;
 use crate::coordinator::OpenTransactions;
 pub use crate::log_dirs::StrayMetrics;
-use crate::quota::ThrottleStats;
 use crate::replica::{DamageCounts, LeaderAndIsrChanges, Traffic};
 pub use crate::replica::{StorageHealth, TierMetrics};
 pub use crate::state_memory::StateUsage;

@@ -34,20 +34,28 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use attached::AttachedShards;
+use first_users::FirstUsers;
+use held::HeldRequests;
+use isolation::IsolationProbe;
 use klamm_consensus::{ConfigResource, ControllerResponse, MetadataImage, NewTopic, PublishedImage};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::tier::Bucket;
 use klamm_storage::{Log, LogKey};
+use registration::Registration;
+use requests::PendingRequests;
+pub use shard::{Shard, ShardGuard};
+pub use state_machines::StateMachines;
+use workarounds::stuck_producers::StuckProducers;
 
 use crate::backup::{Backups, LinkCuts};
+use crate::base::deadlines::earliest;
+use crate::base::ids::Waiter;
 use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
 use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
-use crate::deadlines::earliest;
 use crate::event::{Effect, Event, FromQuorum, ToQuorum};
-use crate::gate;
-use crate::ids::Waiter;
 use crate::job::pattern::{MatchTopics, TopicSearch};
 use crate::job::{Job, JobDone, MatchDone};
 use crate::loggers::Loggers;
@@ -60,16 +68,7 @@ use crate::replica::durability::changes_synced_topics;
 use crate::replica::{DamageCounts, Replicas, RequestWakeup};
 use crate::share::SharePartitionManager;
 use crate::telemetry::Telemetry;
-use crate::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding};
-use attached::AttachedShards;
-use first_users::FirstUsers;
-use held::HeldRequests;
-use isolation::IsolationProbe;
-use registration::Registration;
-use requests::PendingRequests;
-pub use shard::{Shard, ShardGuard};
-pub use state_machines::StateMachines;
-use workarounds::stuck_producers::StuckProducers;
+use crate::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding, gate};
 
 /// How long a broker that stops waits for its followers to fetch the records that it has acknowledged. The second limit
 /// holds without a controller, when a follower that is down never leaves the ISR.
@@ -145,7 +144,7 @@ impl ControlPlane {
 
     /// Hands the shards to a driver that runs them in parallel. Call it before the first event.
     ///
-    /// From then on, an [`EventRouter`](crate::routing::EventRouter) tells the driver which state machine takes an
+    /// From then on, an [`EventRouter`](crate::event_router::EventRouter) tells the driver which state machine takes an
     /// event. The control plane calls `lend` when it needs the partitions of a shard. After each call of the control
     /// plane, and once its [`Effect::Lane`]s are queued, the driver has to [return those
     /// partitions](ControlPlane::return_loans).

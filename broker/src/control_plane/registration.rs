@@ -14,12 +14,12 @@ use klamm_consensus::{
 };
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
+use crate::base::ids::Waiter;
 use crate::config::SecurityProtocol;
 use crate::config::features::FEATURES;
 use crate::context::Context;
 use crate::control_plane::workarounds::stop_delay::StopDelay;
 use crate::event::Effect;
-use crate::ids::Waiter;
 use crate::lease::{Lease, lease_session_ms, renewal_ms};
 use crate::log_dirs::LogDirs;
 use crate::metadata::cluster::{COMMON_FEATURES, is_alone};

@@ -19,11 +19,10 @@ use crate::api::{
     delete_records, delete_topics, describe_log_dirs, elect_leaders, list_offsets, mirror_records,
     partition_reassignments, remove_voter, scram_credentials, unregister_broker, update_features,
 };
+use crate::codec::{Request, RequestContinuation, Response};
 use crate::connection::Caller;
-use crate::gate;
 use crate::metadata::backlog::Backlog;
-use crate::router::{Request, RequestContinuation, Response};
-use crate::{ConnectionId, RequestId};
+use crate::{ConnectionId, RequestId, gate};
 
 /// The requests that have no response yet.
 #[derive(Default)]

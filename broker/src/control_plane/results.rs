@@ -10,6 +10,7 @@ use klamm_storage::{FetchedBatches, LogKey};
 
 use crate::api::next::NextAction;
 use crate::api::telemetry;
+use crate::codec::{Inbound, Outbound, Request, RequestContinuation, RequestCost, Response};
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::PendingState;
@@ -19,7 +20,6 @@ use crate::job::damage::{DamageDone, Done};
 use crate::job::labels::{LabelsDone, ShareJobDone};
 use crate::job::report::ReportDone;
 use crate::job::{FoundAborted, LookUpDone, ReadFailure};
-use crate::router::{Inbound, Outbound, Request, RequestContinuation, RequestCost, Response};
 use crate::{IoQueueId, RequestId};
 
 impl ControlPlane {

@@ -17,6 +17,7 @@ use klamm_storage::log_dir::moves::{InterruptedMoves, finish_moves};
 use klamm_storage::log_dir::{Checkpoint, DirIdentity, LogDir, LogDirError, check_links};
 use klamm_storage::sys::Fs;
 
+use crate::base::random::{Random, uuid};
 use crate::config::BrokerConfig;
 use crate::config::features::first_levels;
 use crate::connection::old_clients::OldClients;
@@ -36,7 +37,6 @@ use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::known_voters::KnownVoters;
 use crate::metadata::rules::SettingRules;
 use crate::quorum::{Member, Quorum};
-use crate::random::{Random, uuid};
 use crate::replica::Replicas;
 use crate::share::SharePartitionManager;
 use crate::state_memory::MemoryLedger;

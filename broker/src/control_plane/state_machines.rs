@@ -1,10 +1,10 @@
 //! The control plane and the quorum of a node, together.
 
 use crate::Now;
+use crate::codec::Request;
 use crate::control_plane::ControlPlane;
 use crate::event::{Effect, Event};
 use crate::quorum::Quorum;
-use crate::router::Request;
 
 /// The two state machines that [`ControlPlane::open`] returns. The server gives each a lock of its own, and the
 /// simulator delays the events between them. Tests that need neither use [`StateMachines::handle`].

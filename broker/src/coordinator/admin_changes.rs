@@ -7,12 +7,12 @@ use klamm_protocol::messages::offset_commit::OffsetCommitRequest;
 use klamm_storage::LogKey;
 
 use crate::RequestId;
+use crate::base::ids::Waiter;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::coordinator::group::{GroupRequest, GroupResponse};
 use crate::coordinator::groups::GroupHost;
 use crate::coordinator::host::AnyHost;
-use crate::ids::Waiter;
 use crate::replica::Replicas;
 use crate::waiting::WaitLimit;
 

@@ -3,9 +3,9 @@
 //! also hit the group's other members.
 
 use super::group::GroupRequest;
+use crate::base::limits::GROUP_WRITES_TIMES_SENT;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::limits::GROUP_WRITES_TIMES_SENT;
 
 /// Attributes the bytes that groups append to the request that caused them.
 #[derive(Default)]

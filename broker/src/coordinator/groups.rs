@@ -7,6 +7,7 @@ use klamm_protocol::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use klamm_protocol::{Str, Uuid};
 use klamm_storage::LogKey;
 
+use crate::codec::Response;
 use crate::config::{BrokerConfig, GroupTimes, SHARE, STREAMS, StreamsRules};
 use crate::connection::Caller;
 use crate::context::Context;
@@ -18,7 +19,6 @@ use crate::coordinator::host::{CoordinatorHost, HostedCoordinator};
 use crate::coordinator::partitions::PartitionLifecycle;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::Replicas;
-use crate::router::Response;
 use crate::state_memory::MemoryLedger;
 
 impl HostedCoordinator for GroupCoordinator {

@@ -14,10 +14,10 @@ use klamm_protocol::record::Batches;
 use klamm_storage::{FetchedBatches, LogKey, LogRead};
 
 use crate::IoQueueId;
+use crate::base::deadlines::earliest;
+use crate::base::ids::Waiter;
 use crate::context::Context;
 use crate::coordinator::partitions::{BatchesToAppend, LoadId, LoadedLog, PartitionLifecycle};
-use crate::deadlines::earliest;
-use crate::ids::Waiter;
 use crate::job::{Job, ReadFailure};
 use crate::replica::{HostedPartition, Replicas};
 

@@ -18,13 +18,13 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::budget::BackgroundTask;
+use crate::base::deadlines::Deadlines;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::{Context, Notification};
 use crate::coordinator::groups::GroupHost;
 use crate::coordinator::remote::{marker_codes, remote_leader, send_markers};
 use crate::coordinator::request_batches::{BatchEntry, RequestBatches};
 use crate::coordinator::transaction::{EPOCH_BUMP, PartitionsByTopic, TransactionMarkers};
-use crate::deadlines::Deadlines;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, is_internal};
 use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};

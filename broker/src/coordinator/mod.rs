@@ -36,6 +36,12 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
+use admin_changes::AdminChanges;
+use epoch_ends::EpochEndLookups;
+use group::{GroupProgress, GroupRequest};
+use group_writes::GroupWrites;
+use groups::GroupHost;
+use host::AnyHost;
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{MetadataDelta, ProducerIdBlock, Topic};
 use klamm_protocol::ids::{BrokerId, TopicId};
@@ -48,22 +54,6 @@ use klamm_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{FetchedBatches, LogKey, ProducerState};
-
-use crate::config::BrokerConfig;
-use crate::connection::Caller;
-use crate::context::{Context, Notification};
-use crate::deadlines::earliest;
-use crate::job::{MatchDone, ReadFailure};
-use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
-use crate::replica::Replicas;
-use crate::state_memory::{MemoryLedger, StateUsage};
-use crate::{ConnectionId, IoQueueId, RequestId};
-use admin_changes::AdminChanges;
-use epoch_ends::EpochEndLookups;
-use group::{GroupProgress, GroupRequest};
-use group_writes::GroupWrites;
-use groups::GroupHost;
-use host::AnyHost;
 use log_ends::{CommitRequest, LogEndLookups};
 use markers::MarkerDeliveries;
 use outcome_checks::OutcomeChecks;
@@ -74,6 +64,16 @@ use torn::TornTransactions;
 pub use transaction::OpenTransactions;
 use transaction::{TransactionRequest, TxnPartitionsRequest};
 use transactions::TransactionHost;
+
+use crate::base::deadlines::earliest;
+use crate::config::BrokerConfig;
+use crate::connection::Caller;
+use crate::context::{Context, Notification};
+use crate::job::{MatchDone, ReadFailure};
+use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
+use crate::replica::Replicas;
+use crate::state_memory::{MemoryLedger, StateUsage};
+use crate::{ConnectionId, IoQueueId, RequestId};
 
 /// The coordinators of this broker. Their responses come as [`Notification::Response`].
 pub(crate) struct Coordinators {

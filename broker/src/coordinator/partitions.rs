@@ -12,8 +12,8 @@ use klamm_protocol::{DecodeError, EncodeError, ErrorCode};
 
 use super::outbox::Outbox;
 use crate::Now;
-use crate::deadlines::Deadlines;
-use crate::limits::PART_ELEMENTS;
+use crate::base::deadlines::Deadlines;
+use crate::base::limits::PART_ELEMENTS;
 
 /// Why a partition of a coordinator's topic cannot be loaded.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

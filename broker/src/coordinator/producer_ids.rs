@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use klamm_consensus::{ControllerRequest, PRODUCER_ID_REGION, ProducerIdBlock};
 
 use crate::RequestId;
+use crate::base::ids::Waiter;
 use crate::context::Context;
 use crate::coordinator::transaction::{ProducerIdSource, TransactionCaller, TransactionRequest};
-use crate::ids::Waiter;
 
 /// How long the controller may take for a block of ids.
 const TIMEOUT_MS: u64 = 30_000;

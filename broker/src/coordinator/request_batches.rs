@@ -113,7 +113,7 @@ impl<T: BatchEntry> RequestBatches<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     #[derive(Debug)]
     struct NumberedEntry {

@@ -13,7 +13,8 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::budget::BackgroundTask;
+use crate::base::deadlines::Deadlines;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::{Context, Notification};
 use crate::coordinator::group::StateTask;
 use crate::coordinator::host::{CoordinatorHost, HostedCoordinator};
@@ -23,7 +24,6 @@ use crate::coordinator::share::{
     RemoteOutcome, RemoteStateRequest, RemoteStates, ShareCoordinator, ShareCoordinatorConfig, ShareState,
     StateApi, StateChange, StateKey, StateRequest, StateResponse, StateRpc, build_response, peer_request,
 };
-use crate::deadlines::Deadlines;
 use crate::metadata::brokers::peer;
 use crate::metadata::internal_topics::SHARE_STATE;
 use crate::peers::{CallPurpose, Channel, PeerResponse, PooledConnection};

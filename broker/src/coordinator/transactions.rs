@@ -15,6 +15,8 @@ use klamm_protocol::{CollectMap, ErrorCode};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
+use crate::base::deadlines::Deadlines;
+use crate::codec::Response;
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
 use crate::context::{Context, Notification};
@@ -28,10 +30,8 @@ use crate::coordinator::transaction::{
     AddPartitionsEntry, EPOCH_BUMP, ProducerIdSource, TransactionCaller, TransactionCoordinator,
     TransactionRequest, TransactionResponse, TxnPartitionsRequest, TxnPartitionsResult, no_producer_id,
 };
-use crate::deadlines::Deadlines;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::replica::Replicas;
-use crate::router::Response;
 use crate::state_memory::{MemoryLedger, is_service};
 
 /// From this version of AddPartitionsToTxn on, brokers send it, and it may have several transactions.

@@ -9,9 +9,9 @@ use klamm_protocol::messages::create_acls::AclCreation;
 use klamm_protocol::messages::delete_acls::DeleteAclsMatchingAcl;
 use klamm_security::acl::{Operation, PatternType, Permission, ResourceType};
 
-use crate::ConnectionInfo;
+use crate::codec::{Request, Response};
 use crate::connection::Caller;
-use crate::router::{self, Request, Response};
+use crate::{ConnectionInfo, codec};
 
 /// Most changes of one request that get a line each; the rest are counted.
 const LINES_MAX: usize = 1000;
@@ -36,7 +36,7 @@ impl PendingAudit {
         let writer = AuditWriter {
             connection: Arc::clone(&caller.connection),
             client_id: truncate_name(caller.client_id.as_deref().unwrap_or_default()).to_owned(),
-            request: router::name_of(request),
+            request: codec::name_of(request),
             logged: 0,
             refused: 0,
             others: 0,

@@ -8,7 +8,7 @@ use klamm_protocol::messages::*;
 use super::audit::PendingAudit;
 use super::request_context::ClientIdentity;
 use crate::CloseReason;
-use crate::router::{Request, Response};
+use crate::codec::{Request, Response};
 
 /// The gate's decision about a request.
 pub(crate) enum Authorization {

@@ -2,24 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use klamm_protocol::messages::{
-    alter_client_quotas::{AlterClientQuotasRequest, AlteredEntryData},
-    alter_replica_log_dirs::*,
-    alter_user_scram_credentials::*,
-    backup::{self, BackupRequest},
-    create_acls::*,
-    delete_acls::*,
-    describe_cluster::DescribeClusterResponse,
-    elect_leaders::*,
-};
+use klamm_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, AlteredEntryData};
+use klamm_protocol::messages::alter_replica_log_dirs::*;
+use klamm_protocol::messages::alter_user_scram_credentials::*;
+use klamm_protocol::messages::backup::{self, BackupRequest};
+use klamm_protocol::messages::create_acls::*;
+use klamm_protocol::messages::delete_acls::*;
+use klamm_protocol::messages::describe_cluster::DescribeClusterResponse;
+use klamm_protocol::messages::elect_leaders::*;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
 use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::{OPERATIONS_OMITTED, RequestContext, message};
 use crate::CloseReason;
-use crate::router::Request;
-use crate::router::nodes::NodeRequest;
+use crate::codec::Request;
+use crate::codec::nodes::NodeRequest;
 
 const DENIED: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 

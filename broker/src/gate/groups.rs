@@ -3,21 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::ids::TopicId;
-use klamm_protocol::messages::{
-    consumer_group_describe::{self, ConsumerGroupDescribeResponse},
-    describe_groups::DescribeGroupsResponse,
-    find_coordinator::*,
-    list_groups::*,
-    offset_commit::*,
-    offset_delete::*,
-    offset_fetch::*,
-};
+use klamm_protocol::messages::consumer_group_describe::{self, ConsumerGroupDescribeResponse};
+use klamm_protocol::messages::describe_groups::DescribeGroupsResponse;
+use klamm_protocol::messages::find_coordinator::*;
+use klamm_protocol::messages::list_groups::*;
+use klamm_protocol::messages::offset_commit::*;
+use klamm_protocol::messages::offset_delete::*;
+use klamm_protocol::messages::offset_fetch::*;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::authorization::{Authorization, DeniedEntries, DeniedOffsets, ResponseFilter};
 use super::request_context::{OPERATIONS_OMITTED, RequestContext};
-use crate::router::Request;
+use crate::codec::Request;
 
 const DENIED: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const TOPIC_DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;

@@ -28,9 +28,9 @@ pub(crate) use request_context::{
     CLUSTER_OPERATIONS, OPERATIONS_OMITTED, RequestContext, TOPIC_OPERATIONS, may_create,
 };
 
+use crate::codec::Request;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::router::Request;
 
 /// Applies the access rules to a request.
 pub(crate) fn check(cx: &Context, caller: &Caller, request: Request) -> Authorization {

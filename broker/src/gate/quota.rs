@@ -3,15 +3,17 @@
 //! throttled.
 
 use klamm_protocol::ids::TopicId;
-use klamm_protocol::messages::{create_partitions::*, create_topics::*, delete_topics::*};
+use klamm_protocol::messages::create_partitions::*;
+use klamm_protocol::messages::create_topics::*;
+use klamm_protocol::messages::delete_topics::*;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_security::quota::QuotaKey;
 
 use super::authorization::{DeniedEntries, ResponseFilter};
+use crate::codec::{Request, RequestCost, Response};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::event::Effect;
-use crate::router::{Request, RequestCost, Response};
 
 const REFUSED: ErrorCode = ErrorCode::THROTTLING_QUOTA_EXCEEDED;
 

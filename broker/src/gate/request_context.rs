@@ -7,12 +7,12 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_security::Identity;
 use klamm_security::acl::{AclRules, CLUSTER, Operation, ResourceType};
 
-use crate::ConnectionInfo;
 use crate::audit::AccessRequest;
+use crate::codec::Request;
 use crate::config::AuthorizerConfig;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::router::{self, Request};
+use crate::{ConnectionInfo, codec};
 
 /// The client of a request, with the access rules that apply to it.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl<'a> RequestContext<'a> {
     }
 
     pub(super) fn for_request(mut self, request: &Request) -> RequestContext<'a> {
-        self.request = router::name_of(request);
+        self.request = codec::name_of(request);
         self
     }
 

@@ -3,8 +3,8 @@
 use super::authorization::ResponseFilter;
 use super::request_context::RequestContext;
 use super::{cluster, groups, share, streams, topics, transactions};
+use crate::codec::Response;
 use crate::context::Context;
-use crate::router::Response;
 
 impl ResponseFilter {
     /// Changes the handler's response.

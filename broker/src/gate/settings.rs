@@ -11,8 +11,8 @@ use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
 use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::{RequestContext, message};
+use crate::codec::Request;
 use crate::config::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC};
-use crate::router::Request;
 
 const TABLE: &str = "klamm.table";
 

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use klamm_protocol::messages::{
-    alter_share_group_offsets::*, describe_share_group_offsets::*, share_group_describe::*,
-};
+use klamm_protocol::messages::alter_share_group_offsets::*;
+use klamm_protocol::messages::describe_share_group_offsets::*;
+use klamm_protocol::messages::share_group_describe::*;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::Operation;
 
 use super::authorization::{Authorization, ResponseFilter};
 use super::groups::{fill_rights, hide_subscriptions, why_hidden};
 use super::request_context::{RequestContext, message};
+use crate::codec::{Request, Response};
 use crate::coordinator::share::{StateRpc, build_response};
-use crate::router::{Request, Response};
 
 const DENIED: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const TOPIC_DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;

@@ -18,10 +18,10 @@ use klamm_security::acl::Operation;
 
 use super::request_context::RequestContext;
 use super::{cluster, groups, transactions};
+use crate::codec::{Request, Response};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::coordinator::share::{StateRpc, build_response};
-use crate::router::{Request, Response};
 
 /// Clients retry this. So does a link, as it must when a broker has not yet learned that its cluster is a standby.
 const NOT_YET: ErrorCode = ErrorCode::COORDINATOR_NOT_AVAILABLE;
@@ -213,7 +213,7 @@ fn refusal_for_client(cx: &Context, caller: &Caller, request: &Request) -> Optio
 }
 
 /// Whether a separate worker of Connect would begin a task while the primary waits for the confirmation of its role
-/// (`tools/standby/src/role_check.rs`). Running tasks go on, as the restart of a single broker also causes a short wait.
+/// (`mirror/decisions/src/role_check.rs`). Running tasks go on, as the restart of a single broker also causes a short wait.
 fn is_early_worker(cx: &Context, caller: &Caller, request: &Request) -> bool {
     let setting = |name: &str| {
         cx.image

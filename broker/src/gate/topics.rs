@@ -1,16 +1,14 @@
 //! Access rules for requests about topics.
 
-use klamm_protocol::messages::{
-    create_topics::*,
-    delete_records::*,
-    delete_topics::*,
-    describe_producers::{self, PartitionResponse},
-    describe_topic_partitions::*,
-    list_offsets::*,
-    metadata::*,
-    offset_for_leader_epoch::*,
-    produce::{PartitionProduceResponse, TopicProduceResponse},
-};
+use klamm_protocol::messages::create_topics::*;
+use klamm_protocol::messages::delete_records::*;
+use klamm_protocol::messages::delete_topics::*;
+use klamm_protocol::messages::describe_producers::{self, PartitionResponse};
+use klamm_protocol::messages::describe_topic_partitions::*;
+use klamm_protocol::messages::list_offsets::*;
+use klamm_protocol::messages::metadata::*;
+use klamm_protocol::messages::offset_for_leader_epoch::*;
+use klamm_protocol::messages::produce::{PartitionProduceResponse, TopicProduceResponse};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
@@ -18,9 +16,9 @@ use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::{OPERATIONS_OMITTED, RequestContext, message};
 use super::settings;
 use crate::CloseReason;
+use crate::codec::Request;
+use crate::codec::produced::{ProduceCall, ProducePartition, ProduceTopic};
 use crate::metadata::internal_topics::is_internal;
-use crate::router::Request;
-use crate::router::produced::{ProduceCall, ProducePartition, ProduceTopic};
 
 const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 

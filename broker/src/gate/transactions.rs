@@ -1,16 +1,18 @@
 //! Access rules for requests about transactions.
 
 use klamm_protocol::ErrorCode;
-use klamm_protocol::messages::{
-    add_partitions_to_txn::*, describe_transactions::DescribeTransactionsResponse,
-    init_producer_id::InitProducerIdRequest, list_transactions, txn_offset_commit::*, write_txn_markers::*,
-};
+use klamm_protocol::messages::add_partitions_to_txn::*;
+use klamm_protocol::messages::describe_transactions::DescribeTransactionsResponse;
+use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::messages::list_transactions;
+use klamm_protocol::messages::txn_offset_commit::*;
+use klamm_protocol::messages::write_txn_markers::*;
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::RequestContext;
+use crate::codec::Request;
 use crate::metadata::internal_topics::is_internal;
-use crate::router::Request;
 
 const DENIED: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 const TOPIC_DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;

@@ -12,8 +12,8 @@ use klamm_storage::{LogKey, LogRead};
 
 use super::{ReadFailure, ReadFault, records_of};
 use crate::IoQueueId;
+use crate::base::limits::CONVERSION_INFLATED_BYTES;
 use crate::connection::old_clients::Conversion;
-use crate::limits::CONVERSION_INFLATED_BYTES;
 
 /// The first version whose message sets have timestamps.
 const MAGIC_1_SINCE: i16 = 2;

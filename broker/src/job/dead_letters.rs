@@ -18,8 +18,8 @@ use klamm_storage::{LogKey, LogRead};
 
 use super::{ReadFailure, ReadFault, records_of};
 use crate::IoQueueId;
-use crate::allowance::WriteAllowance;
-use crate::limits::LETTERS_TIMES_COMPRESSED;
+use crate::base::limits::LETTERS_TIMES_COMPRESSED;
+use crate::base::write_pacing::WriteAllowance;
 
 /// Why a group has given up a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

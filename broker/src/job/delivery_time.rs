@@ -5,10 +5,10 @@
 //! | `klamm.deliver.at` | at this time: a number since 1970, or a date and a time with a zone |
 //! | `klamm.deliver.after.ms` | this long after its timestamp: milliseconds, or a duration with its units |
 //!
-//! Programs fill them with whatever their language prints, and [`klamm_client::time`] reads that. A record whose time
+//! Programs fill them with whatever their language prints, and [`klamm_support::time`] reads that. A record whose time
 //! is unclear is never delivered early: it may be late, or be held for good.
 
-use klamm_client::time::{WrittenTime, duration_ms};
+use klamm_support::time::{WrittenTime, duration_ms};
 
 const HEADER_PREFIX: &str = "klamm.deliver.";
 

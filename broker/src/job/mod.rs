@@ -22,6 +22,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use backup::{BackupDone, BackupJob};
+pub use checkpoints::WriteCheckpoints;
+pub(crate) use checkpoints::{CheckpointEntry, LogName, topic_tag};
+use convert::{Converted, LegacyRead};
+use damage::{DamageDone, DamageJob};
+use dead_letters::{DeadLettersDone, WriteDeadLetters};
 use klamm_protocol::{ErrorCode, Records, Str};
 use klamm_storage::log_dir::losses::LossNote;
 use klamm_storage::log_dir::run::BrokerRun;
@@ -31,18 +37,6 @@ use klamm_storage::{
     AbortedJob, AbortedTransaction, CompactJob, CompactionResult, FetchedBatches, LogDamage, LogKey, LogRead,
     LookupJob, ReadError, ReadJob,
 };
-
-use crate::connection::fetch_budget::FileBudget;
-use crate::connection::old_clients::Conversion;
-use crate::ids::Waiter;
-use crate::router::Response;
-use crate::{ConnectionId, IoQueueId, RequestId};
-use backup::{BackupDone, BackupJob};
-pub use checkpoints::WriteCheckpoints;
-pub(crate) use checkpoints::{CheckpointEntry, LogName, topic_tag};
-use convert::{Converted, LegacyRead};
-use damage::{DamageDone, DamageJob};
-use dead_letters::{DeadLettersDone, WriteDeadLetters};
 use labels::{LabelsDone, ReadLabels};
 use moves::{MoveDone, MoveJob};
 pub use open::{OpenDone, OpenLog};
@@ -51,6 +45,12 @@ use prepare::{Preparation, PreparedBatch, UnpreparedBatch};
 use report::{ReadReport, ReportDone};
 use schemas::SchemaUse;
 use tier::{TierDone, TierJob};
+
+use crate::base::ids::Waiter;
+use crate::codec::Response;
+use crate::connection::fetch_budget::FileBudget;
+use crate::connection::old_clients::Conversion;
+use crate::{ConnectionId, IoQueueId, RequestId};
 
 /// A job. Each step of a job uses at most one log directory, except that of a move.
 pub enum Job {

@@ -1,21 +1,21 @@
 //! Regular expressions of clients, for transactional ids and topic names. Matching takes time in proportion to the
 //! length of the names.
 
-use regex_automata::hybrid::dfa::{Cache, DFA};
-use regex_automata::nfa::thompson;
-use regex_automata::util::syntax;
-use regex_automata::{Anchored, Input, MatchError, MatchKind};
 use std::sync::Arc;
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::Str;
 use klamm_security::acl::{Operation, ResourceType};
+use regex_automata::hybrid::dfa::{Cache, DFA};
+use regex_automata::nfa::thompson;
+use regex_automata::util::syntax;
+use regex_automata::{Anchored, Input, MatchError, MatchKind};
 
 use super::re2;
-use crate::config::BrokerConfig;
-use crate::limits::{
+use crate::base::limits::{
     PATTERN_BRACKETS_MAX, PATTERN_BYTES_MAX, PATTERN_CLASSES_MAX, SEARCH_BYTES_MAX, SUBSCRIBED_TOPICS_MAX,
 };
+use crate::config::BrokerConfig;
 use crate::{ConnectionInfo, RequestId};
 
 /// How often the search's cache may fill up. After that, each character would cost as much as the pattern is large, so
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_search_that_would_take_long_is_given_up() {
-        let mut random = crate::random::Random::new(7);
+        let mut random = crate::base::random::Random::new(7);
         let id: String = (0..30_000)
             .map(|_| if random.next() & 1 == 0 { 'a' } else { 'b' })
             .collect();

@@ -15,14 +15,14 @@ use klamm_protocol::record::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
-use crate::config::{TopicCompression, TopicConfig};
-use crate::connection::old_clients::Conversion;
-use crate::job::schemas::{SchemaRules, SchemaSearch, SchemaUse};
-use crate::limits::{
+use crate::base::limits::{
     INFLATION_STEP_BYTES, MESSAGE_SET_BYTES_MAX, PREPARED_BYTES_FREE, PREPARED_BYTES_MAX,
     PREPARED_TIMES_SENT, REQUEST_INFLATED_BYTES_MAX,
 };
-use crate::router::produced::{BatchRejection, ProducedRecords};
+use crate::codec::produced::{BatchRejection, ProducedRecords};
+use crate::config::{TopicCompression, TopicConfig};
+use crate::connection::old_clients::Conversion;
+use crate::job::schemas::{SchemaRules, SchemaSearch, SchemaUse};
 
 /// About the memory of a batch that has begun, besides its buffers.
 const BEGUN_BYTES: usize = 64 << 10;

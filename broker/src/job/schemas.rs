@@ -21,8 +21,8 @@ use bytes::Bytes;
 use klamm_protocol::record::{ProducedError, Record, RecordIter, ValidatedBatch};
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::codec::produced::BatchRejection;
 use crate::config::{SubjectNames, TopicConfig};
-use crate::router::produced::BatchRejection;
 
 /// Most schemas that one batch may name: a producer has one or a few for a topic.
 const SCHEMAS_MAX: usize = 1000;

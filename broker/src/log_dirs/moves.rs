@@ -4,9 +4,9 @@
 use klamm_storage::log_dir::FoundLog;
 
 use crate::IoQueueId;
+use crate::base::limits::DIRECTORY_WISHES_MAX;
 use crate::context::{Context, Notification};
 use crate::job::{CheckpointEntry, LogName};
-use crate::limits::DIRECTORY_WISHES_MAX;
 use crate::log_dirs::{Disk, LogDirs};
 
 impl Disk {

@@ -203,7 +203,7 @@ fn a_login_holds_as_long_as_its_token_and_the_configuration() {
 
 fn renew(renewal: &mut Renewal, frame: Bytes, elapsed_ms: u64) -> String {
     let image = MetadataImage::default();
-    let inbound = router::decode(frame).unwrap();
+    let inbound = codec::decode(frame).unwrap();
     let code = |response: &Response| match response {
         Response::SaslHandshake(reply) => reply.error_code.0,
         Response::SaslAuthenticate(reply) => reply.error_code.0,

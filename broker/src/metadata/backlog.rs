@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::BACKLOG_BYTES_MAX;
+use crate::base::limits::BACKLOG_BYTES_MAX;
 
 /// The minimum size that is charged for a request, which bounds their number to 1,024.
 const BYTES_MIN: usize = 8 << 10;

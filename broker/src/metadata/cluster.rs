@@ -11,10 +11,10 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::broker_registration::Feature;
 
+use crate::base::deadlines::Deadlines;
+use crate::base::ids::Waiter;
 use crate::context::{Context, ToController};
-use crate::deadlines::Deadlines;
 use crate::event::{Event, ToQuorum};
-use crate::ids::Waiter;
 use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, HEARTBEAT_SILENCE_MS, Peer, PeerRequest, PeerResponse};

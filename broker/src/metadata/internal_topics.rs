@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataDelta, NewTopic};
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::base::ids::Waiter;
+use crate::base::limits::{AUTO_CREATIONS_MAX, DELETED_NAMES_MAX};
 use crate::context::Context;
-use crate::ids::Waiter;
-use crate::limits::{AUTO_CREATIONS_MAX, DELETED_NAMES_MAX};
 use crate::metadata::refusal;
 
 /// The topic that stores groups and their offsets.

@@ -21,8 +21,8 @@ use klamm_protocol::messages::nodes::{AlterTiersRequest, AlteredTier, ForwardReq
 use klamm_protocol::{ErrorCode, Str, frame};
 use klamm_security::Identity;
 
+use crate::codec::Response;
 use crate::peers::{PeerRequest, PeerResponse};
-use crate::router::Response;
 
 /// The key of CreateTopics, and its first version that returns topic ids.
 const CREATE_TOPICS: (i16, i16) = (19, 7);

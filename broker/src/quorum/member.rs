@@ -20,9 +20,9 @@ use klamm_protocol::messages::nodes::{
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::IoCompletion;
 
+use crate::base::ids::ConnectionId;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::ids::ConnectionId;
 use crate::metadata::cluster::controller_at;
 use crate::peers::{CONTROLLER_SILENCE_MS, CallPurpose, Channel, PeerRequest, PeerResponse};
 

@@ -18,8 +18,12 @@ use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataFailure, Me
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::{IoCompletion, IoJobError};
+pub(crate) use member::Member;
+use requests::PendingApi;
 
 use crate::api::api_versions;
+use crate::codec::nodes::NodeRequest;
+use crate::codec::{Inbound, Outbound, Request, Response};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::event::{Effect, Event, FromQuorum, ToQuorum};
@@ -28,11 +32,7 @@ use crate::log_dirs::IoQueueWatch;
 use crate::metadata::cluster::{is_alone, is_of_old_release, tick_ms};
 use crate::metadata::known_voters::KnownVoters;
 use crate::peers::{CallPurpose, PeerReply};
-use crate::router::nodes::NodeRequest;
-use crate::router::{Inbound, Outbound, Request, Response};
 use crate::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId};
-pub(crate) use member::Member;
-use requests::PendingApi;
 
 /// The least time between two warnings about old brokers, which repeat their registrations without a pause.
 const OLD_BROKER_WARNING_MS: u64 = 10_000;

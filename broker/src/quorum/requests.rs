@@ -22,9 +22,9 @@ use klamm_protocol::messages::nodes::{
 };
 use klamm_storage::LogKey;
 
+use crate::codec::Response;
 use crate::context::Context;
 use crate::metadata::refusal;
-use crate::router::Response;
 
 /// How long the controller may take. After that, the other node asks again.
 pub(super) const TIMEOUT_MS: u64 = 5_000;

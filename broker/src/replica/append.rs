@@ -5,12 +5,12 @@ use klamm_protocol::record::{Batch, BatchHeader, ValidatedBatch};
 use klamm_storage::bug::PlantedBug;
 use klamm_storage::{LogKey, ProducerCheck, ProducerError};
 
+use crate::base::ids::Waiter;
+use crate::codec::produced::{BatchRejection, ProducedRecords};
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::replica::followers::with_view;
 use crate::replica::partition::{AppendInfo, Partition};
 use crate::replica::{ReplicaShard, Replicas, UnavailableReason};
-use crate::router::produced::{BatchRejection, ProducedRecords};
 use crate::waiting::{WaitLimit, WaitTarget};
 
 /// The result of an append, and the condition for acknowledging it.

@@ -19,6 +19,7 @@ mod turns;
 
 use std::collections::BTreeMap;
 
+use fetcher::{BACKOFF_MS, FetchPurpose, ReplicaFetcher, WRITING_MS};
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{NO_LEADER, PartitionState};
 use klamm_protocol::ErrorCode;
@@ -26,11 +27,13 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::messages::fetch::{FetchResponse, PartitionData};
 use klamm_protocol::record::Batch;
 use klamm_storage::LogKey;
+use pipeline::Pipeline;
+use request::FetchSender;
 
+use crate::base::limits::{IO_QUEUE_BYTES, REPLICATION_WINDOW_BYTES};
+use crate::base::small_list::SmallList;
 use crate::connection::pipeline::{PIPELINE_WANTED, read_offset, record_bytes};
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
-use crate::limits::{IO_QUEUE_BYTES, REPLICATION_WINDOW_BYTES};
 use crate::log_dirs::SpaceState;
 use crate::metadata::internal_topics::is_internal;
 use crate::peers::PeerResponse;
@@ -40,10 +43,7 @@ use crate::replica::log_state::ReplicaLogState;
 use crate::replica::partition::{FollowerAppend, Partition};
 use crate::replica::throttle::FollowerThrottle;
 use crate::replica::{HostedPartition, ReplicaShard};
-use crate::small_list::SmallList;
-use fetcher::{BACKOFF_MS, FetchPurpose, ReplicaFetcher, WRITING_MS};
-use pipeline::Pipeline;
-use request::FetchSender;
+use crate::shard_report::ReplicaEvent;
 
 /// The pause for a partition whose records could not be written: the disk may be full.
 const FAILED_BACKOFF_MS: u64 = 1_000;

@@ -8,14 +8,14 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::LogKey;
 
-use crate::budget::BackgroundTask;
+use crate::base::ids::Waiter;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
-use crate::ids::Waiter;
 use crate::metadata::refusal;
 use crate::replica::followers::{FollowerPosition, with_view};
 use crate::replica::maintenance::Sweep;
 use crate::replica::{HostedPartition, OfflineReason, Partition, ReplicaShard, Replicas};
+use crate::shard_report::ReplicaEvent;
 
 /// Most partitions in one request.
 const REQUEST_PARTITIONS_MAX: usize = 1_000;

@@ -7,10 +7,10 @@ use klamm_protocol::ids::BrokerId;
 use klamm_storage::bug::PlantedBug;
 
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
 use crate::metadata::cluster::is_alone;
 use crate::replica::followers::with_view;
 use crate::replica::partition::Partition;
+use crate::shard_report::ReplicaEvent;
 
 /// When batches have waited this long without progress, further ones are refused. Their producers are not idempotent, so
 /// each retry would add a copy to the log.

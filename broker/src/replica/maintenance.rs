@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use klamm_storage::LogKey;
 
-use crate::budget::BackgroundTask;
+use crate::base::deadlines::Deadlines;
+use crate::base::limits::COMPACTION_KEYS_BYTES;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
-use crate::deadlines::Deadlines;
-use crate::limits::COMPACTION_KEYS_BYTES;
 use crate::replica::partition::Partition;
+use crate::shard_report::ReplicaEvent;
 use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// Checkpoints are written at most this long after a sync.

@@ -7,10 +7,10 @@ use klamm_protocol::ErrorCode;
 use klamm_storage::LogKey;
 use klamm_storage::bug::PlantedBug;
 
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::control_event::ControlEvent;
-use crate::ids::Waiter;
 use crate::replica::{Marker, ReplicaShard, Replicas};
+use crate::shard_report::ControlEvent;
 use crate::waiting::{WaitLimit, WaitTarget};
 
 pub(super) struct QueuedMarker {

@@ -16,12 +16,12 @@ use klamm_storage::sys::{Shortage, shortage};
 use klamm_storage::{CopyProgress, Log, LogKey, MoveCopy, MoveError, MoveStep};
 
 use crate::IoQueueId;
+use crate::base::limits::{MOVE_HOLD_MS, MOVE_STEP_BYTES};
+use crate::base::random::uuid;
 use crate::context::{Context, Notification};
 use crate::job::moves::{MoveDone, MoveJob, MoveOutcome, MoveWork};
 use crate::job::{Job, LogName};
-use crate::limits::{MOVE_HOLD_MS, MOVE_STEP_BYTES};
 use crate::log_dirs::{Disk, LogLocation, SpaceState};
-use crate::random::uuid;
 use crate::replica::maintenance::ShutdownPhase;
 use crate::replica::throttle::{RateLimit, RateLimiter};
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
@@ -100,7 +100,7 @@ impl LogDirMoves {
             MoveStage::Holding(until_ms) | MoveStage::Completing(until_ms) => Some(until_ms),
             MoveStage::Copying | MoveStage::Switching => None,
         });
-        crate::deadlines::earliest([held, self.pause_until_ms, self.throttled_until_ms])
+        crate::base::deadlines::earliest([held, self.pause_until_ms, self.throttled_until_ms])
     }
 
     /// Whether a partition's files are being copied. A compaction would make that work useless.

@@ -9,11 +9,11 @@ use klamm_storage::sys::Shortage;
 use klamm_storage::{ExpectedLog, LogDamage, LogKey, OpenError, OpenOptions};
 
 use crate::IoQueueId;
-use crate::budget::BackgroundTask;
+use crate::base::ids::Waiter;
+use crate::base::limits::OPENING_MAX;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::{Context, Notification};
-use crate::ids::Waiter;
 use crate::job::{CheckpointEntry, OpenDone, OpenLog, topic_tag};
-use crate::limits::OPENING_MAX;
 use crate::log_dirs::{Disk, LogLocation};
 use crate::metadata::cluster::is_alone;
 use crate::replica::leader_acks::LeaderAcks;

@@ -8,12 +8,12 @@ use std::collections::BinaryHeap;
 
 use klamm_storage::LogKey;
 
-use crate::budget::BackgroundTask;
+use crate::base::limits::{PRODUCER_RETRY_MS, PRODUCERS_KEPT_MIN};
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
-use crate::limits::{PRODUCER_RETRY_MS, PRODUCERS_KEPT_MIN};
 use crate::replica::Replicas;
 use crate::replica::partition::Partition;
+use crate::shard_report::ReplicaEvent;
 use crate::state_memory::PRODUCER_BYTES;
 
 /// A round ends when the producers take this part of their capacity.

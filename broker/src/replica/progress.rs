@@ -5,12 +5,12 @@ use klamm_storage::{IoCompletion, LogKey};
 
 use crate::IoQueueId;
 use crate::context::{Context, Notification};
-use crate::control_event::ReplicaEvent;
 use crate::job::ReadFault;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::followers::with_view;
 use crate::replica::partition::{OffsetProgress, Partition};
 use crate::replica::{HostedPartition, ReplicaShard, Replicas, RequestWakeup};
+use crate::shard_report::ReplicaEvent;
 use crate::waiting::ReadableBytes;
 
 impl Replicas {

@@ -9,8 +9,8 @@ use klamm_storage::LogKey;
 use crate::IoQueueId;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
 use crate::replica::{ReplicaShard, Replicas};
+use crate::shard_report::ReplicaEvent;
 use crate::waiting::WaitTarget;
 
 /// The ids of the clients that keep offsets outside the log, without a leader epoch.

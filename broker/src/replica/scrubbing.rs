@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use klamm_storage::{LogDamage, LogKey, ScrubCursor};
 
-use crate::budget::BackgroundTask;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
 use crate::job::damage::Work;
 use crate::job::{ReadFailure, ReadFault};

@@ -4,9 +4,9 @@
 use klamm_storage::LogKey;
 
 use crate::context::{Context, Notification};
-use crate::control_event::ReplicaEvent;
 use crate::replica::followers::with_view;
 use crate::replica::{HostedPartition, Replicas};
+use crate::shard_report::ReplicaEvent;
 
 impl Replicas {
     pub fn on_news(&mut self, cx: &mut Context, news: ReplicaEvent) {

@@ -1,6 +1,6 @@
 //! Periodic work on logs: scheduled syncs, retention, compaction, checkpoints.
 //!
-//! A sweep goes through the partitions in the steps of the [budget](crate::budget). Retention, the expiry of producers
+//! A sweep goes through the partitions in the steps of the [budget](crate::base::work_budget). Retention, the expiry of producers
 //! and compaction each have their own. Only writing checkpoints visits all partitions at once, and that is rare.
 
 use std::io;
@@ -9,7 +9,7 @@ use klamm_storage::sys::shortage;
 use klamm_storage::{CompactionResult, LogDamage, LogKey};
 
 use crate::IoQueueId;
-use crate::budget::BackgroundTask;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
 use crate::job::{CompactLog, Job};
 use crate::log_dirs::{IoQueueWatch, ShutdownState};

@@ -11,7 +11,7 @@ use klamm_protocol::ids::TopicId;
 use klamm_storage::LogKey;
 
 use crate::ShardId;
-use crate::leaf_mutex::LeafMutex;
+use crate::base::leaf_mutex::LeafMutex;
 use crate::state_memory::{StateCharge, StateMeter};
 
 /// Records and bytes since the start. As in Kafka, the broker's own records do not count.

@@ -13,12 +13,12 @@ use klamm_storage::io_queue::flusher_of;
 
 use crate::IoQueueId;
 use crate::context::Context;
-use crate::control_event::ReplicaEvent;
 use crate::log_dirs::IoQueueWatch;
 use crate::metadata::cluster::has_session;
 use crate::replica::followers::with_view;
 use crate::replica::partition::Partition;
 use crate::replica::{HostedPartition, ReplicaShard, Replicas};
+use crate::shard_report::ReplicaEvent;
 
 /// The time between two checks.
 const CHECK_MS: u64 = 500;

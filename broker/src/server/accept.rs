@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_client::SecureDialer;
-use klamm_client::SettingError;
-use klamm_client::clock::unix_ms;
 use klamm_security::Identity;
 use klamm_security::tls::KeyStores;
+use klamm_support::SettingError;
+use klamm_support::clock::unix_ms;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixStream};
 
 use super::certificates::{CertificateError, Certificates};
@@ -233,7 +233,7 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, shared: &Arc<Serv
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    klamm_client::socket::bound_unsent_bytes(&stream);
+    klamm_support::socket::bound_unsent_bytes(&stream);
     let ip = peer.ip().to_canonical();
     let (origin, wait_ms) = match shared.port(name).is_for_nodes {
         true => (ConnectionOrigin::Node(ip), 0),

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use klamm_client::clock::unix_ms;
-use klamm_client::{FileStates, providers, read_setting_file};
 use klamm_security::tls::store::{self, StoreError};
 use klamm_security::tls::{ClientAuth, KeyAndChain, KeyStatus, KeyStores, ServerKeys, ServerTls, provider};
+use klamm_support::clock::unix_ms;
+use klamm_support::{FileStates, providers, read_setting_file};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};

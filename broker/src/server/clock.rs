@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::time_slice::TimeSlice;
 use crate::Now;
-use crate::limits::TURN;
+use crate::base::limits::TURN;
 
 pub(super) struct Clock {
     began: Instant,

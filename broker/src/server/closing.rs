@@ -18,8 +18,8 @@ use klamm_security::repeats::RepeatFilter;
 
 use super::lock::lock;
 use crate::CloseReason;
+use crate::codec::{FrameError, ResponseError};
 use crate::login::LoginFailure;
-use crate::router::{FrameError, ResponseError};
 
 /// The minimum time between two log lines about the same peer and API.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

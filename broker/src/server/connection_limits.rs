@@ -11,11 +11,11 @@ use super::closing::DisconnectReason;
 use super::driver::Driver;
 use super::lock::lock;
 use super::rates::ConnectionRates;
-use crate::config::BrokerConfig;
-use crate::limits::{
+use crate::base::limits::{
     BROKER_CONNECTIONS_MAX, CONNECTION_BYTES, CONTROLLER_CONNECTIONS_MAX, GUESTS_MAX,
     THROTTLED_CONNECTIONS_MAX,
 };
+use crate::config::BrokerConfig;
 use crate::state_memory::{EntryQuota, MemoryLedger, MemoryShare};
 
 /// Counts connections by address.

@@ -31,11 +31,11 @@ use super::shards::Shards;
 use super::spans::Spans;
 use super::time_slice::TimeSlice;
 use super::work_queue::WorkQueue;
+use crate::codec::{Inbound, Outbound, Response, served};
 use crate::config::BrokerConfig;
 use crate::connection::{Metadata, Splitter};
+use crate::event_router::{Destination, EventQueue, EventRouter, RoutingDriver};
 use crate::loggers::Loggers;
-use crate::router::{Inbound, Outbound, Response, served};
-use crate::routing::{Destination, EventQueue, EventRouter, RoutingDriver};
 use crate::{
     ConnectionId, ControlPlane, Effect, Event, IoQueueId, Quorum, RequestId, ShardId, Sharding, StateMachines,
 };

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::lock::lock;
-use crate::ids::Account;
+use crate::base::ids::Account;
 
 /// A queue that serves accounts round-robin. The items of one account keep their order.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use super::lock::lock;
 use super::mailboxes::Mailbox;
 use crate::ConnectionId;
-use crate::router::Outbound;
+use crate::codec::Outbound;
 
 /// The connections of a node's followers, and the responses that wait for them.
 #[derive(Default)]
@@ -142,7 +142,7 @@ mod tests {
     use klamm_protocol::messages::produce::ProduceResponse;
 
     use super::*;
-    use crate::router::Response;
+    use crate::codec::Response;
 
     const FIRST: ConnectionId = ConnectionId(1);
     const SECOND: ConnectionId = ConnectionId(2);

@@ -15,9 +15,9 @@ use super::closing::ReadError;
 use super::fair::{Permit, PermitWaiter};
 use super::memory::{LARGE_HEAD, MemoryCharge, RequestMemory};
 use super::socket::Socket;
+use crate::base::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
+use crate::base::small_list::SmallList;
 use crate::connection;
-use crate::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
-use crate::small_list::SmallList;
 
 /// Bytes read at a time while the length of the frame is unknown.
 const SCRATCH: usize = 64 << 10;
@@ -408,7 +408,7 @@ mod tests {
     use tokio::net::UnixStream;
 
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     /// Once the length has arrived, the time limit for the rest of the frame runs.
     #[tokio::test]

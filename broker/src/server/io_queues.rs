@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use super::event_sink::EventSink;
 use super::lock::lock;
+use crate::base::limits::IO_QUEUE_BYTES;
 use crate::config::BrokerConfig;
-use crate::limits::IO_QUEUE_BYTES;
 use crate::{Event, IoQueueId, Sharding};
 
 /// The callbacks of an I/O queue's threads: one for completions, and one for an inline write that is stuck.

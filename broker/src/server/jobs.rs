@@ -15,9 +15,9 @@ use super::mailboxes::Mailboxes;
 use super::rates::CleanerThrottle;
 use super::schemas::{self, SchemaRegistry};
 use super::threads::THREADS;
-use crate::ids::Account;
+use crate::base::ids::Account;
+use crate::base::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE, WAITING_JOBS_BYTES};
 use crate::job::JobKind;
-use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE, WAITING_JOBS_BYTES};
 use crate::state_memory::{MemoryLimit, MemoryShare};
 use crate::{ConnectionId, IoQueueId, Job};
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use klamm_client::oauth::{IdentityProvider, SigningKeys};
 use klamm_security::jwt::{JwtError, VerifiedToken};
+use klamm_support::oauth::{IdentityProvider, SigningKeys};
 
 use super::driver::Driver;
 use super::lock::lock;

@@ -20,7 +20,7 @@ use super::socket::Socket;
 use super::tls::TlsSocket;
 use super::users::Users;
 use crate::ConnectionInfo;
-use crate::limits::{LOGIN_TIME, SMALL_LOGIN_BYTES};
+use crate::base::limits::{LOGIN_TIME, SMALL_LOGIN_BYTES};
 use crate::login::{Login, LoginContext, LoginFailure, LoginRules, LoginStep, Renewal};
 
 /// The rules of a login, and the state for its re-authentication.

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use super::time_slice::yield_thread;
-use crate::limits::{
+use crate::base::limits::{
     LARGE_LOGINS_MAX, LARGE_LOGINS_OF_ADDRESS_MAX, UNFINISHED_LOGINS_MAX, UNFINISHED_LOGINS_MIN,
 };
 

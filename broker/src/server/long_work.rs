@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use super::fair::{FairSemaphore, PermitWaiter};
+use crate::base::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
 use crate::connection;
-use crate::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
 
 /// Whether a request (its frame without the length) may take long. A Produce counts only above [`LARGE_FRAME_BYTES`]
 /// bytes: record bytes take little time, and the broker reads only a few such requests at a time.

@@ -12,10 +12,10 @@ use super::clock::Clock;
 use super::closing::DisconnectReason;
 use super::fair::PermitWaiter;
 use super::lock::lock;
+use crate::base::ids::Account;
+use crate::base::small_list::SmallList;
+use crate::codec::Outbound;
 use crate::connection::Splitter;
-use crate::ids::Account;
-use crate::router::Outbound;
-use crate::small_list::SmallList;
 use crate::{ConnectionId, ProduceStage};
 
 /// The mailboxes of all open connections.

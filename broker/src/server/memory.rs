@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::fair::{FairSemaphore, Permit, PermitWaiter};
-use crate::ids::Account;
+use crate::base::ids::Account;
 
 /// How much of a large frame has to arrive before it queues for the slot: clients that only announce a frame block no
 /// others.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::lock::lock;
 use super::spans::PARTS;
 use crate::ProduceStage;
-use crate::router::{Response, SERVED, row_of};
+use crate::codec::{Response, SERVED, row_of};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
 pub const BOUNDS_US: [u64; 14] = [

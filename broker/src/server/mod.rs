@@ -69,10 +69,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use klamm_security::Identity;
-use klamm_storage::sys::Fs;
-use tokio::task::JoinSet;
-
 pub use accept::{BindError, BoundListeners, Pipe};
 pub use accounts::Logins;
 pub use certificates::CertificateError;
@@ -81,6 +77,8 @@ pub use driver::ApplyLoggers;
 use driver::Driver;
 use event_sink::EventSink;
 pub use incarnation::{is_secret_incarnation, secret_incarnation};
+use klamm_security::Identity;
+use klamm_storage::sys::Fs;
 pub use meters::{BOUNDS_US, ErrorCount, RequestLatencies};
 pub use observer::{BrokerMetrics, DiskMetrics, Observer};
 use quorum_thread::QuorumThread;
@@ -89,6 +87,7 @@ pub use schemas::{SchemaCheck, SchemaRegistry};
 use shared::ServerState;
 pub use spans::{PARTS, ParentSpan, Span, SpanAttributes, Spans};
 use threads::THREADS;
+use tokio::task::JoinSet;
 
 use crate::config::BrokerConfig;
 pub use crate::job::schemas::{SchemaName, SchemaUse};
@@ -146,7 +145,7 @@ impl Server {
         config: Arc<BrokerConfig>,
         apply_loggers: ApplyLoggers,
     ) -> std::io::Result<Server> {
-        let ledger = (state_machines.node).follow_memory_pressure(klamm_client::memory::pressure);
+        let ledger = (state_machines.node).follow_memory_pressure(klamm_support::memory::pressure);
         let addresses = bound.addresses();
         let thread = QuorumThread::start()?;
         let (driver, mut tasks) = Driver::start(

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use klamm_client::{Dial, DialFuture, SecureDialer, SettingError};
+use klamm_client::SecureDialer;
 use klamm_security::tls::{KeyStatus, KeyStores};
+use klamm_support::{Dial, DialFuture, SettingError};
 use tokio::time::Instant;
 
 use super::lock::lock;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
 use klamm_consensus::MetadataImage;
 use klamm_storage::io_queue::{IoQueue, IoStats};
+use klamm_support::clock::unix_ms;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

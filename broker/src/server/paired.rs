@@ -97,7 +97,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     #[derive(Default)]
     struct Flag(AtomicBool);

@@ -21,8 +21,8 @@ use super::event_sink::EventSink;
 use super::lock::lock;
 use super::node_dialers::NodeDialers;
 use crate::Event;
+use crate::base::limits::{IN_FLIGHT_MAX, SHARDS_MAX};
 use crate::config::NodeClientSettings;
-use crate::limits::{IN_FLIGHT_MAX, SHARDS_MAX};
 use crate::peers::{Channel, PeerCall};
 
 /// The maximum number of requests that wait for a connection. Further ones fail at once, and out of order, so a

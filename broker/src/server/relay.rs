@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use klamm_client::{Dial, Stream};
 use klamm_protocol::frame::{self, RequestHeader};
 use klamm_protocol::ids::BrokerId;
+use klamm_support::{Dial, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
@@ -21,13 +21,13 @@ use tokio::time::timeout;
 use super::driver::Driver;
 use super::mailboxes::Mailbox;
 use super::memory::MemoryCharge;
-use crate::limits::{
+use crate::base::limits::{
     IN_FLIGHT_MAX, RELAYED_BYTES_FREE, RELAYED_MEMORY_WAIT, RELAYED_RESPONSE_TIME, RESPONSE_BYTES_MAX,
 };
+use crate::codec::{Inbound, Outbound, Request, Response};
 use crate::metadata::brokers::peer_in;
 use crate::peers::Channel;
 use crate::relay::{self, Routes};
-use crate::router::{Inbound, Outbound, Request, Response};
 use crate::{CloseReason, ConnectionInfo};
 
 /// Longest time to connect to a broker and log in.

@@ -8,15 +8,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use klamm_client::socket;
 use klamm_storage::sys::MappedFile;
+use klamm_support::socket;
 use tokio::sync::Notify;
 
 use super::lock::lock;
 use super::socket::Socket;
 use crate::ConnectionId;
-use crate::limits::UNSENT_BYTES_MAX;
-use crate::router::Encoded;
+use crate::base::limits::UNSENT_BYTES_MAX;
+use crate::codec::Encoded;
 use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// Most parts in one write.

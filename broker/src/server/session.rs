@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_protocol::Str;
+use submit::SplitRequests;
 use tokio::io::Interest;
 use tokio::time::{Instant, Sleep};
 
@@ -28,29 +29,26 @@ use super::frames::{FrameReader, ReadWait};
 use super::io_queues::WriterSet;
 use super::lock::lock;
 use super::login::{RenewableLogin, with_login_context};
-use super::long_work;
 use super::mailboxes::{Mailbox, Responses};
 use super::memory::MemoryCharge;
 use super::meters::RequestTiming;
-use super::paired;
 use super::relay::Relay;
 use super::responses::ResponseWriter;
 use super::shared::{ListenerBudgets, ServerState};
 use super::socket::Socket;
 use super::spans::{Span, SpanAttributes};
 use super::time_slice::{TimeSlice, yield_thread};
+use super::{long_work, paired};
 use crate::api::api_versions::is_software_name;
+use crate::base::ids::Account;
+use crate::base::limits::{GATHERED_BYTES_MAX, LONG_RESPONSE_TURN, SIDE_BY_SIDE_BYTES};
+use crate::base::small_list::SmallList;
+use crate::codec::{Inbound, Outbound, Request, Response};
 use crate::connection::{Connection, FlowState, Splitter, Timeout, Timeouts};
 use crate::event::ProduceStage;
-use crate::ids::Account;
-use crate::limits::{GATHERED_BYTES_MAX, LONG_RESPONSE_TURN, SIDE_BY_SIDE_BYTES};
 use crate::login::{LoginFailure, RenewalStep};
 use crate::peers::BROKER_CLIENT_ID;
-use crate::relay;
-use crate::router::{self, Inbound, Outbound, Request, Response};
-use crate::small_list::SmallList;
-use crate::{ConnectionId, ConnectionInfo, Event};
-use submit::SplitRequests;
+use crate::{ConnectionId, ConnectionInfo, Event, codec, relay};
 
 /// The logger that gets a line for each request.
 const REQUEST_LOGGER: &str = "kafka.request.logger";
@@ -539,7 +537,7 @@ impl Session {
         if self.writer.waiting() == 0 {
             self.timeouts.on_first_response(now - self.began);
         }
-        let response = router::encoded(outbound)?;
+        let response = codec::encoded(outbound)?;
         let own_bytes = response.size() - outbound.lent_bytes();
         self.writer.push(response, own_bytes);
         Ok(())
@@ -567,8 +565,8 @@ impl Session {
             let bytes = frame.len();
             let to_relay = self.relay.as_ref().map(|_| frame.clone());
             let decoded = match self.port.is_for_nodes {
-                true => router::nodes::decode(frame),
-                false => router::decode(frame),
+                true => codec::nodes::decode(frame),
+                false => codec::decode(frame),
             };
             if let Ok(inbound) = &decoded
                 && let Request::Fetch(request) = &inbound.request

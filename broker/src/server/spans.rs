@@ -5,20 +5,21 @@
 //! traces.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
-use klamm_client::sync::lock;
 use klamm_consensus::MetadataImage;
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Str};
+use klamm_support::sync::lock;
 
+use crate::base::limits::{SPANS_MAX, TRACED_RECORD_BYTES};
+use crate::base::random::Random;
+use crate::codec::{Inbound, Request, Response};
 use crate::config::TraceConfig;
-use crate::limits::{SPANS_MAX, TRACED_RECORD_BYTES};
-use crate::random::Random;
-use crate::router::{Inbound, Request, Response};
 
 /// The phases of a request's time, in order: behind earlier requests of its connection; in a state machine, in jobs, or
 /// waiting for records; until the leader has written a Produce; until the in-sync followers have it; behind earlier

@@ -12,8 +12,8 @@ use klamm_storage::sys::memory::MemoryFs;
 
 use super::{BoundListeners, Server};
 use crate::ControlPlane;
+use crate::base::limits::FRAME_PROGRESS;
 use crate::config::{Assignment, Origin, load};
-use crate::limits::FRAME_PROGRESS;
 
 fn start_single_node() -> Server {
     let settings = [("log.dirs", "/data"), ("listeners", "PLAINTEXT://127.0.0.1:0")];

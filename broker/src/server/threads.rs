@@ -4,7 +4,7 @@
 use std::num::NonZero;
 use std::sync::LazyLock;
 
-use crate::limits::BUSY_CONNECTIONS_MAX;
+use crate::base::limits::BUSY_CONNECTIONS_MAX;
 
 /// Each worker takes memory while it is idle.
 const PROCESSORS_MAX: usize = 64;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::limits::{TURN, TURN_ROUNDS};
+use crate::base::limits::{TURN, TURN_ROUNDS};
 
 /// How long a task that has yielded waits for its thread, before another one may take it.
 const YIELD_MAX: Duration = Duration::from_millis(20);

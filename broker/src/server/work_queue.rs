@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 
-use crate::routing::EventRouter;
-use crate::small_list::REUSED_ITEMS_MAX;
+use crate::base::small_list::REUSED_ITEMS_MAX;
+use crate::event_router::EventRouter;
 
 /// One thread's [`EventRouter`]. Each thread reuses it, to save the allocations of its lists.
 pub(super) struct WorkQueue(Option<Box<EventRouter>>);

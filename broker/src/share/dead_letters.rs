@@ -20,15 +20,15 @@ use klamm_protocol::{ErrorCode, Records, Str};
 use klamm_storage::{LogKey, LogRead};
 
 use super::{ShareKey, SharePartitionManager, ShareWindow, WindowState};
+use crate::base::ids::Waiter;
+use crate::codec::produced::ProducedRecords;
 use crate::config::{DeadLetterRules, TopicConfig};
 use crate::context::{Context, Notification};
-use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::dead_letters::{DeadLetterRange, DeadLettersDone, WriteDeadLetters};
 use crate::metadata::brokers::peer;
 use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
 use crate::replica::{ReadPurpose, Replicas};
-use crate::router::produced::ProducedRecords;
 use crate::waiting::WaitLimit;
 
 /// The pause after a first failure, and the longest one.

@@ -8,9 +8,9 @@ use klamm_client::admin::{QueueLimit, QueueStatus};
 use klamm_protocol::Str;
 
 use super::ShareKey;
+use crate::base::limits::SHARE_INCIDENTS_MAX;
 use crate::context::Context;
 use crate::job::labels::Labels;
-use crate::limits::SHARE_INCIDENTS_MAX;
 
 /// For how long after the last incident of a kind their count is reported.
 const REPORTED_MS: u64 = 24 * 3_600_000;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::Str;
 
-use crate::limits::{PREVIEW_RUNS_MAX, RUNS_MAX, RUNS_OF_WINDOW, RUNS_RESERVE};
+use crate::base::limits::{PREVIEW_RUNS_MAX, RUNS_MAX, RUNS_OF_WINDOW, RUNS_RESERVE};
 use crate::state_memory::{EntryQuota, MemoryLedger, MemoryShare};
 
 /// A group may use the reserve while this many groups of its size still fit into the free part.

@@ -25,13 +25,12 @@ mod window_scan;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use dead_letters::DeadLetterWrite;
+use incidents::ShareIncidents;
 use klamm_consensus::ConfigResource;
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::LogKey;
-
-use dead_letters::DeadLetterWrite;
-use incidents::ShareIncidents;
 use memory::WindowMemory;
 use reads::ReadClaim;
 use scans::ScanQueue;
@@ -43,14 +42,14 @@ pub(crate) use window::{
 };
 use window_scan::WindowScan;
 
-use crate::allowance::WriteAllowance;
-use crate::budget::BackgroundTask;
+use crate::base::deadlines::{Deadlines, earliest};
+use crate::base::work_budget::BackgroundTask;
+use crate::base::write_pacing::WriteAllowance;
 use crate::config::ShareRules;
 use crate::config::features::SHARE_VERSION;
 use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
 use crate::coordinator::share::{ShareState, StateBatch, StateChange, StateKey, StateRequest, StateResponse};
-use crate::deadlines::{Deadlines, earliest};
 use crate::job::share_batches::FetchedBatch;
 use crate::replica::Replicas;
 use crate::state_memory::MemoryLedger;

@@ -7,9 +7,9 @@ use super::shared_log::SharedLog;
 use super::window::ReadPlan;
 use super::window_scan::ScanGoal;
 use super::{ShareKey, SharePartitionManager, WindowState, WindowUnavailable};
-use crate::budget::BackgroundTask;
+use crate::base::limits::RUNS_OF_WINDOW;
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
-use crate::limits::RUNS_OF_WINDOW;
 
 /// A claim ends after this time, because its request may wait for another partition whose disk hangs. Claims only save
 /// work: two members that read the same records still acquire different ones.

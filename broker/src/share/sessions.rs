@@ -6,7 +6,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::ConnectionId;
-use crate::limits::{
+use crate::base::limits::{
     SHARE_PARTITIONS_FREE, SHARE_PARTITIONS_MAX, SHARE_SESSIONS_OF_CONNECTION_MAX, SHARE_UNKNOWN_MAX,
 };
 use crate::state_memory::{EntryQuota, MemoryLedger, MemoryShare};

@@ -10,10 +10,10 @@ use klamm_client::admin::{QueueLimit, QueueStatus};
 use super::shared_log::SharedLog;
 use super::window_scan::ScanGoal;
 use super::{OpenWindow, ShareKey, SharePartitionManager, WindowState};
+use crate::base::limits::SHARE_PREVIEWS_MAX;
 use crate::config::{ShareHolds, ShareRules};
 use crate::context::Context;
 use crate::coordinator::share::{StateRequest, StateResponse};
-use crate::limits::SHARE_PREVIEWS_MAX;
 
 /// For how long a preview is kept.
 const PREVIEW_MS: u64 = 300_000;

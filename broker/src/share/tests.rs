@@ -12,12 +12,12 @@ use super::window::{
 };
 use super::{SharePartitionManager, SharedLog, WindowUnavailable};
 use crate::Now;
+use crate::base::random::Random;
 use crate::config::{ShareHolds, ShareReset, ShareRules};
 use crate::context::Context;
 use crate::coordinator::share::{ShareState, StateBatch, StateChange, StateRequest};
 use crate::job::labels::{Label, Labels};
 use crate::job::share_batches::FetchedBatch;
-use crate::random::Random;
 
 /// Records of the log, and how many the window may hold.
 const RECORDS: i64 = 300;

@@ -21,15 +21,15 @@ mod read_plan;
 
 use std::collections::BTreeMap;
 
+use held_records::HeldRecords;
 use klamm_protocol::{ErrorCode, Str};
+pub(crate) use read_plan::ReadPlan;
 
+use crate::base::limits::RESTORED_LETTERS_MAX;
 use crate::config::ShareRules;
 use crate::coordinator::share::StateBatch;
 use crate::job::dead_letters::{DeadLetterCause, DeadLetterRange};
 use crate::job::share_batches::FetchedBatch;
-use crate::limits::RESTORED_LETTERS_MAX;
-use held_records::HeldRecords;
-pub(crate) use read_plan::ReadPlan;
 
 /// The state of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,9 +5,10 @@
 //! then finds itself above its capacity, and forgets entries. `docs/internals/decisions/memory.md` has the reasons.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
-use klamm_client::memory::MemoryPressure;
+use klamm_support::memory::MemoryPressure;
 
 use super::{EntryQuota, MemoryLimit, MemoryShare, StateMeter};
 use crate::config::BrokerConfig;

@@ -148,8 +148,7 @@ fn klamms_own_client_is_not_told_of_a_fenced_broker() {
     let mut harness = beside_broker_2("t", &[&[2, 1]], &[]);
     let mut client = klamm_client::connection::ConnectionStateMachine::<()>::new("any".into());
     let greeting = bytes::Bytes::from(client.greet().unwrap().concat()).slice(4..);
-    let crate::router::Request::ApiVersions(greeting) = crate::router::decode(greeting).unwrap().request
-    else {
+    let crate::codec::Request::ApiVersions(greeting) = crate::codec::decode(greeting).unwrap().request else {
         panic!("a client begins with ApiVersions");
     };
     harness.ask::<ApiVersionsRequest>(3, &greeting);

@@ -14,8 +14,8 @@ use klamm_storage::sys::{self, Fs, Mode};
 
 use super::log::{fetch, fetched, partitions_of, produce, values};
 use super::{Harness, batch, create_topic_request};
+use crate::codec::Response;
 use crate::control_plane::startup::StartError;
-use crate::router::Response;
 use crate::{ConnectionId, Event, IoQueueId};
 
 const NONE: ErrorCode = ErrorCode::NONE;

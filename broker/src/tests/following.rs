@@ -30,12 +30,12 @@ use super::{CLIENT, Harness, batch, create_topic_request, expect_response};
 use crate::connection::pipeline::is_pipelined;
 use crate::control_plane::metrics::{MetricsSnapshot, RecordTimestamps};
 use crate::peers::{Channel, PeerRequest, PeerResponse};
-use crate::{Event, IoQueueId, RequestId, router};
+use crate::{Event, IoQueueId, RequestId, codec};
 
 /// Sends a request of a broker to the controller.
 pub(super) fn tell<M: Message>(harness: &mut Harness, version: i16, request: &M) {
     let parts = frame::encode_request(M::SCHEMA.key.unwrap(), version, 5, None, request).unwrap();
-    let inbound = router::nodes::decode(Bytes::from(parts.concat()).slice(4..)).unwrap();
+    let inbound = codec::nodes::decode(Bytes::from(parts.concat()).slice(4..)).unwrap();
     let (connection, sequence) = (CLIENT, harness.sequence);
     harness.sequence += 1;
     harness.event(Event::Request(RequestId { connection, sequence }, inbound));

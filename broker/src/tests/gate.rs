@@ -8,7 +8,7 @@ use klamm_security::acl::{CLUSTER, Operation, PatternType, Permission, ResourceT
 
 use super::{Harness, batch};
 use crate::ConnectionId;
-use crate::router::{Response, SERVED};
+use crate::codec::{Response, SERVED};
 
 pub(super) const ALICE: ConnectionId = ConnectionId(77);
 
@@ -455,7 +455,7 @@ fn implied_by(operation: Operation) -> Option<Operation> {
 fn every_api_is_denied_without_its_rights_and_works_with_them_alone() {
     let mut complaints = Vec::new();
     for row in ROWS {
-        let name = crate::router::served(row.key).expect("the row is served").name;
+        let name = crate::codec::served(row.key).expect("the row is served").name;
         let mut harness = guarded();
         for (given, right) in row.needs.iter().enumerate() {
             let response = (row.ask)(&mut harness);

@@ -14,8 +14,8 @@ use klamm_protocol::{ErrorCode, Records};
 
 use super::settings::alter;
 use super::{Harness, batch, expect_response};
+use crate::codec::Response;
 use crate::replica::HostedPartition;
-use crate::router::Response;
 use crate::{Event, JobDone};
 
 pub(super) fn produce(acks: i16, partitions: &[(i32, Records)]) -> ProduceRequest {

@@ -14,10 +14,10 @@ use klamm_security::acl::{Operation, ResourceType};
 use super::gate::{ALICE, allow, guarded};
 use super::groups::commit;
 use super::{CLIENT, Harness, expect_response};
+use crate::codec::{Outbound, Response};
 use crate::connection::Connection;
 use crate::job::JobKind;
-use crate::router::{self, Outbound, Response};
-use crate::{ConnectionId, Event, RequestId};
+use crate::{ConnectionId, Event, RequestId, codec};
 
 fn ask(
     harness: &mut Harness,
@@ -51,7 +51,7 @@ fn joined<M: Message>(
     let sent = frame::encode_request(key, version, 5, None, request).unwrap();
     connection.receive(Bytes::from(sent.concat()).slice(4..));
     let (place, sent) = connection.begin().unwrap();
-    let (mut next, mut parts) = (Some(connection.cut(place, router::decode(sent).unwrap())), 0);
+    let (mut next, mut parts) = (Some(connection.cut(place, codec::decode(sent).unwrap())), 0);
     while let Some(inbound) = next {
         let sequence = harness.sequence;
         harness.sequence += 1;
@@ -70,7 +70,7 @@ fn joined<M: Message>(
         between(harness);
     }
     let (_, joined) = connection.leave().unwrap();
-    let bytes = Bytes::from(router::encode(&joined.unwrap()).unwrap().concat());
+    let bytes = Bytes::from(codec::encode(&joined.unwrap()).unwrap().concat());
     (Response::decode(key, version, bytes.slice(4..)).unwrap(), parts)
 }
 

@@ -15,11 +15,11 @@ use super::transactions::{
     transactional, try_end,
 };
 use super::{CLIENT, Harness};
-use crate::control_event::ControlEvent;
+use crate::base::leaf_mutex::LeafMutex;
 use crate::coordinator::group::partition_of_key;
 use crate::job::Job;
-use crate::leaf_mutex::LeafMutex;
 use crate::metadata::internal_topics::TRANSACTION_STATE;
+use crate::shard_report::ControlEvent;
 use crate::{Effect, Event, Shard};
 
 /// The log of a partition.

@@ -46,24 +46,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use klamm_protocol::frame;
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_protocol::record::{BatchBuilder, Compression};
-use klamm_protocol::{ErrorCode, Message, Records, Str};
+use klamm_protocol::{ErrorCode, Message, Records, Str, frame};
 use klamm_security::Identity;
 use klamm_storage::io_queue;
 use klamm_storage::sys::memory::MemoryFs;
 use klamm_storage::sys::{self, Fs};
 
+use crate::codec::Response;
 use crate::config::{Assignment, Origin, load};
 use crate::control_plane::StateMachines;
 use crate::control_plane::startup::StartError;
 use crate::job::JobKind;
 use crate::loggers::Loggers;
-use crate::router::{self, Response};
 use crate::{
     CloseReason, ConnectionId, ConnectionInfo, ControlPlane, Effect, Event, IoQueueId, Job, JobDone, Now,
-    RequestId,
+    RequestId, codec,
 };
 
 const CLIENT: ConnectionId = ConnectionId(1);
@@ -241,7 +240,7 @@ impl Harness {
         while let Some(effect) = effects.pop_front() {
             let back = match effect {
                 Effect::Answer(id, outbound) => {
-                    let encoded = router::encode(&outbound).expect("an answer fits its version");
+                    let encoded = codec::encode(&outbound).expect("an answer fits its version");
                     self.encoded = Bytes::from(encoded.concat());
                     *self.response_counts.entry(id.sequence).or_default() += 1;
                     self.responses.insert(id.sequence, outbound.response);
@@ -379,13 +378,13 @@ impl Harness {
         client_id: &'static str,
         version: i16,
         request: &M,
-    ) -> (RequestId, router::Inbound) {
+    ) -> (RequestId, codec::Inbound) {
         let key = M::SCHEMA.key.expect("a request has a key");
         let client_id = Str::from(client_id);
         let parts = frame::encode_request(key, version, 5, Some(&client_id), request)
             .expect("a request of a test fits its version");
         let frame = Bytes::from(parts.concat()).slice(4..);
-        let inbound = router::decode(frame).expect("a request of a test is one");
+        let inbound = codec::decode(frame).expect("a request of a test is one");
         let sequence = self.sequence;
         self.sequence += 1;
         (RequestId { connection, sequence }, inbound)
@@ -482,7 +481,7 @@ pub(crate) fn create_topic_request(
 macro_rules! expect_response {
     ($api:ident, $response:expr) => {
         match $response {
-            crate::router::Response::$api(response) => response,
+            crate::codec::Response::$api(response) => response,
             other => panic!("answered with something else: {other:?}"),
         }
     };

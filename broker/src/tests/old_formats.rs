@@ -14,9 +14,9 @@ use klamm_storage::{LogKey, LogRead};
 
 use super::log::{append, fetch, fetched, partitions_of, produce, values};
 use super::{CLIENT, Harness, batch};
+use crate::codec::Response;
 use crate::job::{JobKind, records_of};
 use crate::replica::HostedPartition;
-use crate::router::Response;
 use crate::{ConnectionId, Effect, Event};
 
 /// A message set of format 1.

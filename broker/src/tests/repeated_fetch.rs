@@ -12,7 +12,7 @@ use super::fetch::fetch_of;
 use super::gate::{ALICE, allow, guarded};
 use super::log::{delete_topic, fetched, produce};
 use super::{Harness, batch};
-use crate::random::Random;
+use crate::base::random::Random;
 use crate::{ConnectionId, Event};
 
 const PARTITIONS: i32 = 24;

@@ -9,7 +9,7 @@ use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse, ForgottenTopi
 use super::fetch::{fetch_of, response_partitions};
 use super::log::{delete_topic, fetched, partitions_of, produce};
 use super::{CLIENT, Harness, batch};
-use crate::random::Random;
+use crate::base::random::Random;
 use crate::{ConnectionId, Event};
 
 const PARTITIONS: i32 = 8;

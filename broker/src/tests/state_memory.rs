@@ -14,8 +14,8 @@ use klamm_protocol::{ErrorCode, Records};
 use super::log::{delete_topic, fetch, partitions_of, produce};
 use super::transactions::{self, OLD};
 use super::{CLIENT, Harness, expect_response, groups};
+use crate::base::limits::PRODUCER_RETRY_MS;
 use crate::control_plane::metrics::MetricsSnapshot;
-use crate::limits::PRODUCER_RETRY_MS;
 use crate::{ConnectionId, Event};
 
 /// The partitions of the internal topics leave nothing to borrow. The shares have room for 187 producers, 81

@@ -17,8 +17,8 @@ use klamm_security::Identity;
 
 use super::{Harness, expect_response};
 use crate::ConnectionId;
+use crate::base::limits::REPORTING_CLIENTS_MAX;
 use crate::job::report::tests::report;
-use crate::limits::REPORTING_CLIENTS_MAX;
 use crate::telemetry::Report;
 
 const METRICS: i8 = 16;

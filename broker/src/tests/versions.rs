@@ -6,7 +6,7 @@ use klamm_protocol::messages::*;
 use klamm_protocol::{Message, Uuid};
 
 use super::{Harness, batch};
-use crate::router::{SERVED, SupportedApi, served};
+use crate::codec::{SERVED, SupportedApi, served};
 
 /// Sends a request in every version. Each has to get a response eventually.
 fn in_every_version<M: Message>(harness: &mut Harness, request: impl Fn(i16, Uuid) -> M) {

@@ -8,8 +8,8 @@ use klamm_storage::LogKey;
 
 use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
-use crate::ids::{RequestId, Waiter};
-use crate::small_list::SmallList;
+use crate::base::ids::{RequestId, Waiter};
+use crate::base::small_list::SmallList;
 
 /// The state that a partition has to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,7 +217,8 @@ impl WaitForAll {
 
 #[cfg(test)]
 mod tests {
-    use klamm_protocol::{Uuid, ids::TopicId};
+    use klamm_protocol::Uuid;
+    use klamm_protocol::ids::TopicId;
 
     use super::*;
 

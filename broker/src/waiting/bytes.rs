@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
-use crate::limits::WAITING_PARTITIONS_MAX;
+use crate::base::limits::WAITING_PARTITIONS_MAX;
 use crate::state_memory::{EntryQuota, MemoryLedger, MemoryShare};
 
 /// The kind of reader decides which records count as readable.
@@ -362,7 +362,8 @@ impl<T> WaitForBytes<T> {
 
 #[cfg(test)]
 mod tests {
-    use klamm_protocol::{Uuid, ids::TopicId};
+    use klamm_protocol::Uuid;
+    use klamm_protocol::ids::TopicId;
 
     use super::*;
 

@@ -12,7 +12,7 @@ pub(crate) use all::{CompletedWait, WaitForAll, WaitTarget};
 pub(crate) use bytes::{ReadableBytes, Reader, WaitForBytes, Watched};
 
 use crate::ConnectionId;
-use crate::deadlines::Deadlines;
+use crate::base::deadlines::Deadlines;
 
 /// Identifies an entry of a table; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

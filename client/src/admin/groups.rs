@@ -114,10 +114,7 @@ impl Admin {
     }
 
     /// Like [`Admin::group`], without the requests for other kinds of groups.
-    pub(crate) async fn listed_group(
-        &self,
-        listing: &GroupListing,
-    ) -> Result<Option<GroupDescription>, Error> {
+    pub async fn listed_group(&self, listing: &GroupListing) -> Result<Option<GroupDescription>, Error> {
         match &*listing.kind.to_ascii_lowercase() {
             "consumer" => self.consumer_group(&listing.group).await,
             "share" => self.share_group(&listing.group).await,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use klamm_protocol::{DecodeError, EncodeError, ErrorCode, Str, Versions};
+use klamm_support::{Dial, Stream, Tcp};
 use thiserror::Error;
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -25,8 +26,7 @@ use tokio::time::timeout;
 
 pub use self::frames::{FRAME_BYTES_MAX, ResponseReader};
 pub use self::state_machine::{ConnectionStateMachine, HandshakeStep, SupportedVersions, decode};
-use crate::dial::{Dial, Stream};
-use crate::{Call, Tcp};
+use crate::Call;
 
 /// How many requests may be open at once; further ones are sent later.
 const IN_FLIGHT_MAX: usize = 64;

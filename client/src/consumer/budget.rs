@@ -9,9 +9,10 @@
 //! - A record that is larger than its permit is not decompressed. The next Fetch waits for a permit of that size.
 
 use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse};
+use klamm_support::memory;
+use klamm_support::memory::{MemoryPermit, MemoryPool};
 
 use super::fetched::{DecodeLimits, RecordDecoder};
-use crate::memory::{self, MemoryPermit, MemoryPool};
 use crate::{Cluster, Error};
 
 /// The smallest regular permit of a Fetch. A broker sends at least one batch, which may have 1 MiB by default.

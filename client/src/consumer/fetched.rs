@@ -7,9 +7,9 @@ use klamm_protocol::messages::fetch::AbortedTransaction;
 use klamm_protocol::record::control::ControlRecord;
 use klamm_protocol::record::{Batch, BatchError, Batches, INFLATE_LIMIT_BYTES, RecordIter};
 use klamm_protocol::{Records, Str};
+use klamm_support::memory::SETTING;
 
 use super::ConsumedRecord;
-use crate::memory::SETTING;
 
 /// The decoder keeps its place in a batch once it has decompressed this much of it. Starting such a batch over for each
 /// response would take quadratic time.

@@ -25,7 +25,7 @@ pub(super) struct IdleWaits {
 
 impl IdleWaits {
     /// The wait of the next Fetch to a broker, whose partitions are all read to their ends. An extended wait ends at a
-    /// [tick](crate::clock::until_tick), together with those of the other idle consumers.
+    /// [tick](klamm_support::clock::until_tick), together with those of the other idle consumers.
     pub fn begin_wait(
         &mut self,
         broker: i32,

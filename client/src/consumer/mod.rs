@@ -27,6 +27,8 @@ use std::time::Duration;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use klamm_protocol::{ErrorCode, Str, Uuid};
+use klamm_support::clock::until_tick;
+use klamm_support::memory::MemoryPool;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -39,10 +41,8 @@ use self::protocol::ConsumerProtocol;
 pub use self::record::ConsumedRecord;
 use self::truncation::EpochCheck;
 use crate::admin::TimeSpec;
-use crate::clock::until_tick;
 use crate::group::Membership;
 pub use crate::group::{GroupMetadata, GroupOptions};
-use crate::memory::MemoryPool;
 use crate::step::CallFuture;
 use crate::{Admin, Cluster, Error, TopicIds};
 
@@ -230,7 +230,7 @@ impl Consumer {
     }
 
     /// Takes the memory for responses and records from a pool. While that is full, polls return fewer records, or none.
-    /// A record above [`record_bytes_max`](crate::memory::record_bytes_max) is an [`Error::Records`].
+    /// A record above [`record_bytes_max`](klamm_support::memory::record_bytes_max) is an [`Error::Records`].
     ///
     /// Returned records count until the next poll or [`Consumer::release_memory`].
     #[must_use]

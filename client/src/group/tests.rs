@@ -7,10 +7,11 @@ use klamm_protocol::messages::find_coordinator::{FindCoordinatorRequest, FindCoo
 use klamm_protocol::messages::heartbeat::HeartbeatResponse;
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataResponse, MetadataResponseBroker};
 use klamm_protocol::{Message, frame};
+use klamm_support::{Dial, DialFuture, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::{Call, Dial, DialFuture, Options, Stream};
+use crate::{Call, Options};
 
 /// Brokers 1 and 2, whose ports are their ids. Broker 2 is the coordinator, and broker 1 can freeze.
 #[derive(Clone, Debug, Default)]

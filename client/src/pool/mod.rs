@@ -16,13 +16,13 @@ use klamm_protocol::messages::heartbeat::HeartbeatRequest;
 use klamm_protocol::messages::join_group::JoinGroupRequest;
 use klamm_protocol::messages::produce::ProduceRequest;
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
+use klamm_support::clock::until_tick;
+use klamm_support::sync::lock;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::watch::FetchWatcher;
-use crate::clock::until_tick;
 use crate::connection::ConnectionError;
-use crate::sync::lock;
 use crate::{Call, Connection, Options};
 
 /// How long a request waits for a returned connection before it opens a new one, multiplied by its position in the

@@ -11,12 +11,12 @@ use std::time::Duration;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use klamm_support::sync::lock;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ConnectionPool;
 use crate::Call;
-use crate::sync::lock;
 
 /// How long the short Fetch waits. This is also the longest time for which no Fetch covers a waiting consumer.
 const SHORT_WAIT: Duration = Duration::from_millis(50);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::record::{BatchBuilder, BatchHeader, Compression};
+use klamm_support::clock::unix_ms;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -25,7 +26,6 @@ pub use self::claim::{KeyValue, WriterClaim, is_lost};
 use self::delivery::{ProducerState, SharedProducer};
 pub use self::partitioner::{murmur2, partition_of_key};
 pub use self::record::ProducerRecord;
-use crate::clock::unix_ms;
 use crate::cluster::require_topic;
 use crate::step::CallFuture;
 use crate::{Cluster, Error};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use klamm_client::account::{LeftOut, Reason, ReasonKind, RecordAccount};
+use klamm_monitoring::account::{LeftOut, Reason, ReasonKind, RecordAccount};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -267,7 +267,7 @@ pub fn is_tolerated(problem_name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use klamm_client::account::RecordPosition;
+    use klamm_monitoring::account::RecordPosition;
 
     use super::*;
 

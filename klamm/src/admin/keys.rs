@@ -3,8 +3,8 @@
 use std::fmt;
 
 use klamm_broker::server::BrokerMetrics;
-use klamm_client::key_watcher::outgoing_refusals;
 use klamm_security::tls::KeyStatus;
+use klamm_support::key_watcher::outgoing_refusals;
 
 use super::metrics::MetricWriter;
 

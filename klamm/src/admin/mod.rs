@@ -5,38 +5,15 @@
 //! people, `/health/accounts` (`accounts`) for what the parts did with their records, `/history` (`history`, `traffic`) for charts. No request changes anything. `viewer` decides which callers see names.
 
 pub mod accounts;
-pub mod acl_bypass;
-mod cluster_health;
-#[cfg(feature = "connect")]
-mod connectors;
-mod failures;
-mod group_losses;
-mod health;
-mod history;
-mod identity_providers;
-mod kafka_names;
+pub mod health;
 mod keys;
-mod lag_ages;
-mod lag_limit;
+mod lag;
 mod metrics;
-mod node_signature;
-mod partitions;
-mod process;
-#[cfg(feature = "sql")]
-mod queries;
-mod queue_cache;
 mod queues;
-mod readiness;
-mod remote_lag;
-mod share_lag;
 mod standby;
-mod state_memory;
 #[cfg(feature = "tables")]
 pub mod tables;
-mod traffic;
-pub mod unapplied_secrets;
 mod viewer;
-mod voters;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -51,25 +28,26 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use klamm_broker::server::{AccessChecker, BrokerMetrics, Observer};
 use klamm_client::Options;
-use klamm_client::clock::unix_ms;
 use klamm_http::{CachedValue, ListWork, PlatformService, WorkStatus, origin};
+use klamm_support::clock::unix_ms;
 use serde_json::{Value, json};
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
-use accounts::{PartAccounts, TaskAccount};
-pub use cluster_health::AdminPeers;
-use cluster_health::{HealthReport, NODE_PATH, PeerHealth};
-use history::History;
-use kafka_names::KafkaNames;
-use node_signature::{NodeKeys, now_seconds};
-use partitions::PartitionMetrics;
-use process::IdleMeter;
-use remote_lag::OtherBrokers;
-use standby::{MirrorReports, MirrorStatus};
-use viewer::Viewers;
-use voters::VoterWatch;
-
+use self::accounts::{PartAccounts, TaskAccount};
+pub use self::health::cluster::AdminPeers;
+use self::health::cluster::{HealthReport, NODE_PATH, PeerHealth};
+use self::health::node_signature::{NodeKeys, now_seconds};
+use self::health::readiness;
+use self::health::voters::VoterWatch;
+use self::lag::remote::OtherBrokers;
+use self::metrics::history::History;
+use self::metrics::kafka_names::KafkaNames;
+use self::metrics::partitions::PartitionMetrics;
+use self::metrics::process::IdleMeter;
+use self::metrics::{history, traffic};
+use self::standby::{MirrorReports, MirrorStatus};
+use self::viewer::Viewers;
 use crate::primary_hold::PrimaryHold;
 
 /// The setting with the listeners.

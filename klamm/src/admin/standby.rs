@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use klamm_client::clock::unix_ms;
 use klamm_consensus::standby::{is_standby, link};
 use klamm_consensus::{ConfigResource, MIRROR_SOURCE, MetadataImage};
-use klamm_link::ProgressReader;
-use klamm_link::mirror::progress::LINK_REPORT;
-use klamm_standby::{CUT_SECONDS_MAX, MirrorProgress};
+use klamm_mirror_decisions::{CUT_SECONDS_MAX, MirrorProgress};
+use klamm_mirror_shell::ProgressReader;
+use klamm_mirror_shell::copy::progress::LINK_REPORT;
+use klamm_support::clock::unix_ms;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::accounts::{PartKind, TaskAccount};
-use super::remote_lag::OtherBrokers;
+use super::lag::remote::OtherBrokers;
 
 /// How long a request waits for new reports. After that it shows the older ones.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::sync::OnceLock;
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use klamm_tables::{TableStatus, Tables};
 use serde_json::{Value, json};
 

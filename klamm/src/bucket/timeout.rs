@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::sync::lock;
 use klamm_storage::tier::{Bucket, TierError};
+use klamm_support::sync::lock;
 
 /// No call begins while so many are overdue. Each keeps its thread, and a write its object, until it returns.
 const OVERDUE_MAX: usize = 8;

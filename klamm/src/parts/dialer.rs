@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use klamm_broker::server::Pipe;
-use klamm_client::{Dial, DialFuture, Stream};
+use klamm_support::{Dial, DialFuture, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// Opens a pipe to the broker in this process, and sockets to all others, with TLS if necessary.

@@ -28,15 +28,13 @@ mod users;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use features::missing_command;
 use klamm_broker::config::{BrokerConfig, SecurityProtocol};
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
 use klamm_http::{BrokerAuth, Limits, PlatformService, SessionAuth, Settings, Tls, parse_listeners};
 use klamm_protocol::Str;
 use klamm_protocol::standby::CLIENT_ID;
-use tokio::sync::SetOnce;
-
-pub use features::missing_command;
 pub use part_server::PortStatus;
 #[cfg(feature = "proxy")]
 pub use proxy::is_port_withheld;
@@ -46,11 +44,13 @@ pub use standalone::StandaloneArgs;
 pub use standalone::StatefulArgs;
 #[cfg(any(feature = "registry", feature = "sql", feature = "connect"))]
 pub use standalone::run as run_standalone;
+use tokio::sync::SetOnce;
 
 use self::part_server::{PartConfig, PartServer};
 use self::port_users::PortUsers;
 use crate::admin;
-use crate::admin::acl_bypass::{self, AclBypass};
+use crate::admin::health::acl_bypass;
+use crate::admin::health::acl_bypass::AclBypass;
 use crate::primary_hold::PrimaryHold;
 
 /// The users of the broker in this process; `None` if a part does not use them.

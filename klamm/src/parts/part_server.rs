@@ -165,7 +165,7 @@ impl PartConfig {
     async fn serve(self, mut tries: usize) -> Option<HttpServer> {
         loop {
             let part = PlatformService {
-                limits: crate::memory_limit::fitted(self.part.limits.clone()),
+                limits: crate::process::memory_limit::fitted(self.part.limits.clone()),
                 probes: self.part.probes,
                 work: Arc::clone(&self.part.work),
                 ..PlatformService::new(self.part.name, self.part.router.clone(), self.part.refuse)

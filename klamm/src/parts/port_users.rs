@@ -5,7 +5,7 @@ use klamm_http::{Settings, Users};
 use klamm_security::Identity;
 
 use crate::admin;
-use crate::admin::acl_bypass::AclBypass;
+use crate::admin::health::acl_bypass::AclBypass;
 
 const HTTP_USERS: &str = "klamm.http.users";
 const ADMIN_USERS: &str = "klamm.admin.users";
@@ -92,7 +92,7 @@ impl ProgramLogin {
     /// Adds this user by `add`, if its variable is set.
     fn admit(&self, mut settings: Settings, add: fn(Option<Users>, &str, &str) -> Users) -> Settings {
         let ProgramLogin { user, variable } = self;
-        match std::env::var_os(variable).map(|path| klamm_client::read_setting_text(&path)) {
+        match std::env::var_os(variable).map(|path| klamm_support::read_setting_text(&path)) {
             None => {}
             Some(Ok(password)) if !password.is_empty() => {
                 settings.users = Some(add(settings.users, user, &password));

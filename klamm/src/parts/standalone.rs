@@ -5,15 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use klamm_broker::config::table::broker_setting;
+use klamm_cli::{ClusterArgs, Failure, StopSignals};
 use klamm_client::{Options, SecureDialer};
 use klamm_http::{HttpServer, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
 use super::{PartDefinition, port_users};
 use crate::admin;
-use crate::logging::{LogFormat, start_logging};
-use klamm_cli::StopSignals;
-use klamm_cli::{ClusterArgs, Failure};
+use crate::process::logging::{LogFormat, start_logging};
 
 /// Arguments of a part that runs alone.
 #[derive(Debug, clap::Args)]
@@ -152,8 +151,8 @@ pub(super) struct StandalonePart {
 
 pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs) -> Result<(), Failure> {
     drop(start_logging(arguments.log_format).map_err(Failure::Said)?);
-    crate::descriptors::raise_limit();
-    crate::memory_limit::apply(
+    crate::process::descriptors::raise_limit();
+    crate::process::memory_limit::apply(
         arguments.memory_bytes,
         standalone.client_id.strip_prefix("klamm-"),
     );
@@ -209,7 +208,7 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         ..Default::default()
     };
     let mut part = (standalone.part)(options, &settings, arguments.state_dir);
-    part.limits = crate::memory_limit::fitted(part.limits);
+    part.limits = crate::process::memory_limit::fitted(part.limits);
     #[cfg(feature = "sql")]
     let part = klamm_http::PlatformService {
         router: connect.unwrap_or_default().attached_to(part.router),

@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
-use crate::link_thread::LinkThread;
 use crate::primary_hold::PrimaryHold;
+use crate::process::link_thread::LinkThread;
 
 /// In the folder of SQL's state, the file with the generation that the state is from.
 const GENERATION_FILE: &str = "generation";
@@ -82,7 +82,8 @@ async fn respond_to_probes(observer: Observer, options: Options) -> Infallible {
         let options = options.clone();
         let _running = probe.clone().map(|probe| {
             LinkThread::spawn(async move || {
-                if let Err(error) = klamm_link::respond_to_probe(options, &probe, definition.as_deref()).await
+                if let Err(error) =
+                    klamm_mirror_shell::respond_to_probe(options, &probe, definition.as_deref()).await
                 {
                     tracing::warn!("a probe of the standby's link gets no response: {error}");
                 }
@@ -130,7 +131,7 @@ fn start_link(observer: &Observer, options: Options, definition: Str) -> LinkThr
     let config = observer.standing().0;
     let audit_topic = config.values.find("klamm.audit.topic").0;
     let local_topics = Vec::from_iter(audit_topic.map(|topic| topic.trim().to_owned()));
-    LinkThread::spawn(async move || klamm_link::run_link(options, &definition, local_topics).await)
+    LinkThread::spawn(async move || klamm_mirror_shell::run_link(options, &definition, local_topics).await)
 }
 
 /// What decides whether a part runs, and whether it has to start anew.

@@ -148,7 +148,7 @@ fn take_own(assignments: &mut Vec<Assignment>) -> Result<BTreeMap<String, Assign
 }
 
 fn read(file: &Path, origin: &Origin) -> Result<String, String> {
-    let text = klamm_client::read_setting_text(file);
+    let text = klamm_support::read_setting_text(file);
     text.map_err(|error| format!("{origin}: cannot read {}: {error}", file.display()))
 }
 
@@ -298,7 +298,7 @@ impl Image<'_> {
         }
         let mounted = self.file("kafka_jaas.conf");
         if mounted.exists() {
-            let text = klamm_client::read_setting_text(&mounted);
+            let text = klamm_support::read_setting_text(&mounted);
             let text = text.map_err(|error| format!("cannot read {}: {error}", mounted.display()))?;
             self.default(JAAS, text, "MOUNTED_CONF_DIR");
         } else if !clients.is_empty() || broker.is_some() || controller.is_some() {

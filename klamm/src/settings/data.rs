@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use klamm_broker::config::{Assignment, Origin, table};
-use klamm_client::{properties, text};
 use klamm_storage::log_dir::{META_FILE, METADATA_DIR};
+use klamm_support::{properties, text};
 
 use super::bitnami;
 use super::names::value;

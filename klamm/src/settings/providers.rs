@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use klamm_broker::config::{Assignment, ConfigError};
-use klamm_client::providers;
 use klamm_protocol::CollectMap;
+use klamm_support::providers;
 
 const LIST: &str = "config.providers";
 

@@ -1,45 +1,32 @@
 //! Connect: copies data between other systems and topics, without a JVM.
 //!
-//! It replaces Kafka Connect: it has the same REST interface, and the same topics for settings, offsets and statuses.
-//! Its connectors take the settings of the Java connectors whose names they have. `connector` defines connectors,
-//! `worker` runs them, `rest` has the HTTP routes. Between a connector and its topic, `transform` changes records of
-//! [`data`], and `convert` encodes them.
+//! It replaces Kafka Connect: it has the same REST interface, and the same topics for settings, offsets and statuses. It does
+//! not depend on the broker, and works with any Kafka.
 //!
-//! This crate does not depend on the broker: it works with any Kafka.
+//! This crate is for programs that add a [`connector`], as those in `examples/` do. It joins `klamm_connect_runtime`, which
+//! runs connectors, and `klamm_connectors`, which has the built-in ones.
 
-mod cdc;
-pub mod connector;
-pub mod convert;
-mod counted_warning;
-pub mod data;
-mod datagen;
-pub mod decimal;
-mod error;
-mod external_worker;
-mod file;
-mod http;
-mod invalid_text;
-mod java_text;
-mod jdbc;
-mod login;
-mod long_text;
-mod mysql;
-pub mod names;
-mod pattern;
 pub mod plugins;
-mod postgres;
-mod program;
-mod rest;
-pub mod settings;
-mod sinks;
-mod stale_rows;
-mod threads;
-mod tls;
-mod transform;
-pub mod worker;
 
-#[cfg(feature = "fuzzing")]
-pub use cdc::any_bytes;
-pub use error::ConnectError;
-pub use rest::{part, part_for, serve};
-pub use worker::{Options, Worker};
+use std::sync::Arc;
+
+pub use klamm_connect_runtime::{ConnectError, Options, connector, data, names, settings, worker};
+use klamm_http::{BrokerAuth, PlatformService};
+
+use self::plugins::Plugins;
+
+/// Connect for a cluster, with the caller's own worker options and connectors.
+pub fn serve(client: klamm_client::Options, options: Options, plugins: Plugins) -> PlatformService {
+    klamm_connect_runtime::serve(None, client, options, plugins.0)
+}
+
+/// Connect with the built-in connectors. The worker's settings come from environment variables, such as `CONNECT_GROUP_ID`, as
+/// in Confluent's image. With `brokers`, a connector that one of their users creates runs with that user's rights.
+pub fn part_for(brokers: Option<Arc<dyn BrokerAuth>>, client: klamm_client::Options) -> PlatformService {
+    klamm_connect_runtime::serve(
+        brokers,
+        client,
+        Options::from_environment(),
+        Plugins::built_in().0,
+    )
+}

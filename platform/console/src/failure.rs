@@ -2,8 +2,9 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
+use klamm_client::Error;
 use klamm_client::connection::ConnectionError;
-use klamm_client::{Advice, Error};
+use klamm_monitoring::Advice;
 use klamm_protocol::ErrorCode;
 use serde_json::json;
 

@@ -18,6 +18,7 @@ pub mod json;
 pub mod json_schema;
 pub mod mapping;
 pub mod meter;
+pub mod postgres_time;
 pub mod protobuf;
 pub mod time;
 

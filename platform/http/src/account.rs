@@ -15,9 +15,9 @@ use axum::http::{HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use klamm_client::Options;
-use klamm_client::sync::lock;
 use klamm_security::acl::{Operation, PatternType, ResourceType};
 use klamm_security::{Identity, Secret};
+use klamm_support::sync::lock;
 use serde_json::{Value, json};
 
 use crate::revocable::RevocableDialer;
@@ -215,7 +215,7 @@ impl Account {
     pub async fn revoked(&self) -> String {
         loop {
             match self.check_login() {
-                Ok(()) => tokio::time::sleep(klamm_client::clock::until_tick(LOGIN_INTERVAL)).await,
+                Ok(()) => tokio::time::sleep(klamm_support::clock::until_tick(LOGIN_INTERVAL)).await,
                 Err(reason) => return reason,
             }
             if let Some(token) = &self.token {

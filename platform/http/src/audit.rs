@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use klamm_client::sync::lock;
 use klamm_security::repeats::RepeatFilter;
 use klamm_security::{ANONYMOUS, Identity};
+use klamm_support::sync::lock;
 use serde_json::Value;
 
 use crate::account::{LineBudget, may_log};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use klamm_client::sync::lock;
+use klamm_support::sync::lock;
 use tokio::sync::Notify;
 
 /// A quantity that users share. Clones share it too.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use axum::BoxError;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use klamm_client::memory::{self, MemoryPressure, SETTING};
-use klamm_client::sync::lock;
+use klamm_support::memory;
+use klamm_support::memory::{MemoryPressure, SETTING};
+use klamm_support::sync::lock;
 use tokio::time::timeout;
 
 use crate::{FairBudget, FairPermit};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use klamm_client::sync::lock;
+use klamm_support::sync::lock;
 
 static RESPONSES: Mutex<BTreeMap<(&str, u16), u64>> = Mutex::new(BTreeMap::new());
 

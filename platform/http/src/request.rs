@@ -12,7 +12,7 @@ use axum::http::{Extensions, HeaderMap, Request, Uri, header};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
-use klamm_client::sync::lock;
+use klamm_support::sync::lock;
 use tokio::time::timeout;
 
 use crate::{Account, gzip};

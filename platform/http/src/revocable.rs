@@ -2,13 +2,12 @@
 //!
 //! A service's connection for a user carries no credential, so no broker would notice that the user is gone.
 
-use std::fmt;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::{fmt, io};
 
-use klamm_client::{Dial, DialFuture, Stream};
+use klamm_support::{Dial, DialFuture, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns the reason as an error if a login has ended.

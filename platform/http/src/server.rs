@@ -1,12 +1,11 @@
 //! [`HttpServer`]: the listeners and connections of one platform service.
 
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use axum::extract::DefaultBodyLimit;
 use hyper::service::service_fn;
@@ -266,7 +265,7 @@ async fn secure(
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    klamm_client::socket::bound_unsent_bytes(&stream);
+    klamm_support::socket::bound_unsent_bytes(&stream);
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     let peer = Peer {
         address: peer,

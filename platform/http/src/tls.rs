@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use klamm_client::key_watcher::{self, KeyWatcher, StoreFiles};
-use klamm_client::read_setting_file;
-use klamm_client::sync::lock;
 use klamm_security::tls::{
     self, ClientAuth, KeyAndChain, KeyStatus, KeyStores, ServerTls, StoreError, store,
 };
+use klamm_support::key_watcher::{KeyWatcher, StoreFiles};
+use klamm_support::sync::lock;
+use klamm_support::{key_watcher, read_setting_file};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 

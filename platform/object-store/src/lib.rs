@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use klamm_client::{Dial, SecureDialer};
+use klamm_client::SecureDialer;
+use klamm_support::Dial;
 use object_store::aws::{AmazonS3Builder, AwsCredentialProvider};
 use url::Url;
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use klamm_client::{Dial, DialFuture, Stream};
+use klamm_support::{Dial, DialFuture, Stream};
 use url::{Host, Url};
 
 use crate::TcpDialer;

@@ -11,7 +11,7 @@ use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use klamm_client::MskSigner;
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::OnceCell;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::sync::lock;
+use klamm_support::sync::lock;
 use object_store::aws::Checksum;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;

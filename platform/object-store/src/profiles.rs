@@ -41,7 +41,7 @@ impl ProfileFiles {
     pub fn read(&self, name: &str) -> Result<Profile, String> {
         let mut profile = Profile::new();
         for path in [&self.config, &self.credentials].into_iter().flatten() {
-            match std::fs::File::open(path).and_then(klamm_client::text::read) {
+            match std::fs::File::open(path).and_then(klamm_support::text::read) {
                 Ok(text) => profile.extend(section(&text, name)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(format!("{}: {error}", path.display())),

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use klamm_client::outbound::OutboundDialer;
-use klamm_client::{Dial, DialFuture, Stream};
+use klamm_support::outbound::OutboundDialer;
+use klamm_support::{Dial, DialFuture, Stream};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 

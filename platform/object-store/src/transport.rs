@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::http::{HeaderValue, Method, Request, Response, Uri, header};
-use klamm_client::sync::lock;
-use klamm_client::{Dial, Tcp, web};
+use klamm_support::sync::lock;
+use klamm_support::{Dial, Tcp, web};
 use object_store::aws::AmazonS3Builder;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,

@@ -5,9 +5,9 @@
 
 use std::fmt::Write;
 
-use klamm_client::oauth::ProviderOptions;
 use klamm_security::JaasEntry;
 use klamm_security::jwt::{ClaimCheck, check_claim_path};
+use klamm_support::oauth::ProviderOptions;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use axum::http::header;
 use axum::http::request::Parts;
 use klamm_client::producer::ProducerOptions;
-use klamm_client::sync::lock;
 use klamm_client::{Admin, Cluster, Error, Metadata, Producer};
 use klamm_http::acl::Operation;
 use klamm_http::{Account, Peer, Resource, User};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_registry::Schemas;
 use klamm_security::Identity;
+use klamm_support::sync::lock;
 
 use crate::config::{Config, OptionsFactory, ProtobufJson};
 use crate::embedded::SchemaCache;

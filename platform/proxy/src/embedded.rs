@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use bytes::Bytes;
-use klamm_client::memory::{value_bytes_max, value_check};
-use klamm_client::sync::lock;
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::json::raw;
 use klamm_formats::meter::ValueMeter;
 use klamm_formats::{Codec, SchemaType, ValueError, avro};
 use klamm_protocol::Str;
 use klamm_registry::{Operation, SchemaCandidate, Schemas, Version};
+use klamm_support::memory::{value_bytes_max, value_check};
+use klamm_support::sync::lock;
 
 use crate::config::ProtobufJson;
 use crate::failure::{BAD_REQUEST, BAD_SCHEMA, BUSY, CONVERSION_FAILED, ProxyError, UNREADABLE};

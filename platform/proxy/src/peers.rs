@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
-use klamm_client::sync::lock;
-use klamm_client::web::Client;
-use klamm_client::{Cluster, Tcp, outbound};
+use klamm_client::Cluster;
 use klamm_http::Listener;
+use klamm_support::sync::lock;
+use klamm_support::web::Client;
+use klamm_support::{Tcp, outbound};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

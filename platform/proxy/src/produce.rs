@@ -3,10 +3,10 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use klamm_client::memory;
 use klamm_client::producer::{ProducerRecord, RecordMetadata};
 use klamm_http::{FairBudget, FairPermit};
 use klamm_protocol::Str;
+use klamm_support::memory;
 use serde_json::Value;
 
 use crate::callers::{Caller, Session};

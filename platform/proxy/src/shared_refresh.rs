@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use klamm_client::sync::lock;
 use klamm_protocol::Str;
+use klamm_support::sync::lock;
 use tokio::sync::OnceCell;
 
 /// Gathers the topics of simultaneous callers into one request, whose result is a `T`.

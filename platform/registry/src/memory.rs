@@ -4,7 +4,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use klamm_client::memory::{self, MemoryPressure};
+use klamm_support::memory;
+use klamm_support::memory::MemoryPressure;
 
 /// The share is the limit divided by this.
 const DIVISOR_DEFAULT: usize = 16;

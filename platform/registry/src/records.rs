@@ -5,16 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use klamm_client::sync::lock;
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
+use klamm_support::sync::lock;
 
 use crate::error::RegistryError;
-use crate::registry;
 use crate::rest::rights::{self, Requester};
 use crate::state::State;
 use crate::store::Store;
-use crate::validator;
+use crate::{registry, validator};
 
 /// How many schemas are cached.
 const CACHED_MAX: usize = 1000;

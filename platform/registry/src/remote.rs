@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use klamm_client::web::{StatusCode, WebError};
-use klamm_client::{Admin, Cluster, Dial, web};
+use klamm_client::{Admin, Cluster};
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
+use klamm_support::web::{StatusCode, WebError};
+use klamm_support::{Dial, web};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -156,7 +156,7 @@ impl State {
         Err(RegistryError::NotPermitted(format!(
             "The schemas fill their {} MiB of the memory limit: delete some permanently, or raise {}",
             capacity_bytes >> 20,
-            klamm_client::memory::SETTING
+            klamm_support::memory::SETTING
         )))
     }
 

@@ -9,13 +9,12 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::CallFuture;
 use klamm_client::admin::{Admin, CleanupPolicy, NewTopic, TimeSpec};
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumedRecord, Consumer, ConsumerOptions, StartPosition};
 use klamm_client::producer::{KeyValue, WriterClaim, is_lost};
-use klamm_client::{Cluster, Error, Options};
+use klamm_client::{CallFuture, Cluster, Error, Options};
 use klamm_protocol::{ErrorCode, Str};
+use klamm_support::clock::unix_ms;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinError;
 use tokio::time::{Instant, timeout};

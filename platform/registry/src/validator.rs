@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use klamm_client::sync::lock;
 use klamm_formats::frame::SchemaKey;
+use klamm_support::sync::lock;
 
 use crate::error::RegistryError;
 use crate::model::{Guid, SchemaContent};

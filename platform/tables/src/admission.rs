@@ -1,7 +1,8 @@
 //! Decides whether there is memory for another table, and reports those without it. They have no thread that could do so.
 
-use klamm_client::memory::{self, MemoryPermit, MemoryPressure, OutOfMemory, TABLE_TASKS};
 use klamm_client::{Cluster, Error};
+use klamm_support::memory;
+use klamm_support::memory::{MemoryPermit, MemoryPressure, OutOfMemory, TABLE_TASKS};
 
 use crate::context::TableContext;
 use crate::status_log::{self, TableSpec, TableStatus};

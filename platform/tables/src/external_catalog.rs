@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use axum::http::{Request, Uri, header};
 use http_body_util::Full;
-use klamm_client::oauth::{TokenError, TokenSource};
-use klamm_client::web::Client;
+use klamm_support::oauth::{TokenError, TokenSource};
+use klamm_support::web::Client;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value as Json, json};
 

@@ -9,8 +9,8 @@ mod upgrade;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use klamm_client::memory::{MemoryPermit, TABLE_METADATA};
 use klamm_formats::data::Value;
+use klamm_support::memory::{MemoryPermit, TABLE_METADATA};
 
 use crate::data_file::ParquetWriter;
 use crate::error::TableError;

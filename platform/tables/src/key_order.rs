@@ -8,7 +8,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_client::memory::{self, MemoryPressure};
+use klamm_support::memory;
+use klamm_support::memory::MemoryPressure;
 use serde::{Deserialize, Serialize};
 
 use crate::index_entry::RowId;

@@ -4,8 +4,8 @@ use std::num::NonZero;
 use std::sync::{Condvar, LazyLock, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use klamm_client::memory::TABLE_ROWS;
-use klamm_client::sync::lock;
+use klamm_support::memory::TABLE_ROWS;
+use klamm_support::sync::lock;
 
 /// The size of a [`ValueArena`]'s blocks.
 const BLOCK_BYTES: usize = 8 << 10;

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use klamm_client::memory::value_check;
 use klamm_formats::data::{Kind, Schema, Value};
 use klamm_formats::json::number::{is_fraction, is_number, printed_double};
 use klamm_formats::json::raw::{self, Members};
 use klamm_formats::mapping::{SchemaMapping, mark};
 use klamm_formats::meter::{ValueMeter, charge_items, charge_push, charged_text};
+use klamm_support::memory::value_check;
 
 use crate::schema::{Column, KAFKA, Type, set};
 use crate::shape::{DEPTH_MAX, KEY, parse_date, parse_instant};

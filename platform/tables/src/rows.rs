@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_client::consumer::ConsumedRecord;
-use klamm_client::memory::value_check;
 use klamm_formats::data::{Schema, Value};
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::json::{JsonConverter, raw};
 use klamm_formats::mapping::SchemaMapping;
 use klamm_formats::meter::{ValueMeter, charge_items};
 use klamm_formats::{Codec, SchemaType};
+use klamm_support::memory::value_check;
 use serde::{Deserialize, Serialize};
 
 use crate::debezium::{self, ChangeEvent, is_unchanged};

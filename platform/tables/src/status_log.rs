@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::account::RecordAccount;
 use klamm_client::admin::{NewTopic, TimeSpec};
 use klamm_client::consumer::{ConsumerOptions, StartPosition};
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Consumer, Error, Producer};
+use klamm_monitoring::account::RecordAccount;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub const VERSION_SETTING: &str = "klamm.table.version";
 pub const INFER_SETTING: &str = "klamm.table.infer.columns";
 
 /// How long a table's warning outlasts its cause.
-const WARNING_MS: i64 = klamm_client::account::RECENT_MS;
+const WARNING_MS: i64 = klamm_monitoring::account::RECENT_MS;
 
 const TOPIC: Str = Str::from_static(STATUS_TOPIC);
 

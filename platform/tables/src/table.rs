@@ -8,9 +8,9 @@ mod rollback;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use klamm_client::account::{Reason, ReasonKind, RecordAccount, RecordPosition};
 use klamm_client::consumer::ConsumedRecord;
 use klamm_formats::data::Value;
+use klamm_monitoring::account::{Reason, ReasonKind, RecordAccount, RecordPosition};
 use klamm_protocol::CollectMap;
 use serde::{Deserialize, Serialize};
 

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use klamm_client::memory::MemoryPermit;
-use klamm_client::sync::lock;
 use klamm_client::{Cluster, ConnectionPool, Error};
 use klamm_http::PlatformService;
+use klamm_support::memory::MemoryPermit;
+use klamm_support::sync::lock;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 

@@ -9,13 +9,13 @@ use std::sync::TryLockError;
 use std::time::{Duration, Instant};
 
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::{unix_ms, until_tick};
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, StartPosition};
-use klamm_client::memory::{MemoryPermit, TABLE_RECORDS, TABLE_ROWS};
 use klamm_client::{Admin, Cluster, Consumer, Error, Producer};
 use klamm_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
+use klamm_support::clock::{unix_ms, until_tick};
+use klamm_support::memory::{MemoryPermit, TABLE_RECORDS, TABLE_ROWS};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

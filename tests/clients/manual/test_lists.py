@@ -31,7 +31,7 @@ def test_the_page_about_connect_has_every_connector_and_transformation():
     finally:
         broker.remove()
     # No route lists the transformations.
-    table = (brokers.ROOT / "platform/connect/src/transform/classes.rs").read_text()
+    table = (brokers.ROOT / "platform/connect/runtime/src/transform/classes.rs").read_text()
     transformations = set(re.findall(r'^    "[a-z.]+" "(\w+)",', table, re.MULTILINE))
     assert "Datagen" in str(connectors) and "MaskField" in transformations
     assert (connectors | transformations) - named((brokers.ROOT / "docs/use/connect.md").read_text()) == set()

@@ -11,7 +11,7 @@ TABLE = Path(__file__).with_name("routes.txt")
 SOURCES = {
     "admin": ["klamm/src", "platform/console/src"],
     "registry": ["platform/registry/src"],
-    "connect": ["platform/connect/src"],
+    "connect": ["platform/connect/runtime/src"],
     "sql": ["platform/sql/src"],
     "proxy": ["platform/proxy/src"],
     "catalog": ["platform/tables/src"],
@@ -56,7 +56,7 @@ def _until_closed(text: str) -> str:
 def routers() -> set[Route]:
     """The routes of all routers. A method is GET where the source does not show it beside the path."""
     found = set()
-    for file in [*ROOT.glob("platform/*/src/**/*.rs"), *ROOT.glob("klamm/src/**/*.rs")]:
+    for file in [*ROOT.glob("platform/**/src/**/*.rs"), *ROOT.glob("klamm/src/**/*.rs")]:
         if "test" in str(file.relative_to(ROOT)) or "Router" not in (code := _code(file)):
             continue
         ports = [port for port, folders in SOURCES.items() if any(file.is_relative_to(ROOT / folder) for folder in folders)]

@@ -108,7 +108,7 @@ def routes():
     folders = {
         "registry": ["platform/registry/src/rest"],
         "sql": ["platform/sql/src/server"],
-        "connect": ["platform/connect/src"],
+        "connect": ["platform/connect/runtime/src"],
         "admin": ["klamm/src/admin"],
     }
     for port, (folder,) in folders.items():

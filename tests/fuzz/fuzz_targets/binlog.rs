@@ -4,5 +4,5 @@
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    klamm_connect::any_bytes::binlog(input);
+    klamm_connectors::any_bytes::binlog(input);
 });

@@ -14,12 +14,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+pub use disk::DiskSpeed;
 use klamm_broker::config::BrokerConfig;
 use klamm_broker::connection::{Connection, Splitter};
-use klamm_broker::{ControlPlane, IoQueueId, Quorum, router};
+use klamm_broker::{ControlPlane, IoQueueId, Quorum, codec};
 use klamm_storage::IoJob;
 use klamm_storage::sys::Fs;
 use klamm_storage::sys::memory::MemoryFs;
+use threads::Threads;
 
 use crate::event::{Event, HostEvent, IoThread, StateMachineId, ThreadId};
 use crate::ids::{HostId, LinkId};
@@ -27,8 +29,6 @@ use crate::peers::Peers;
 use crate::settings::{self, Layout};
 use crate::shards::Shards;
 use crate::world::SharedWorld;
-pub use disk::DiskSpeed;
-use threads::Threads;
 
 /// How long a clean shutdown may take, once a slow disk has done its work.
 const SHUTDOWN_US: u64 = 60_000_000;
@@ -140,7 +140,7 @@ struct Server {
     splitter: Option<Splitter>,
     received: BytesMut,
     /// The next chunk of a request that is decoded in chunks.
-    chunk: Option<(u64, router::Inbound)>,
+    chunk: Option<(u64, codec::Inbound)>,
 }
 
 #[derive(Default)]

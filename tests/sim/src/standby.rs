@@ -27,10 +27,10 @@ use std::sync::Arc;
 use klamm_broker::ControlPlane;
 use klamm_consensus::ConfigResource;
 use klamm_consensus::standby::rewind_of;
+use klamm_mirror_decisions::{ClusterAccess, Cut, LinkJournal, LinkPhase, LinkState, request_takeover};
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::record::Batch;
 use klamm_protocol::standby::REWIND;
-use klamm_standby::{ClusterAccess, Cut, LinkJournal, LinkPhase, LinkState, request_takeover};
 use klamm_storage::LogKey;
 
 pub(crate) use self::access::LinkBug;

@@ -60,13 +60,13 @@ const CRATE_RULES: &[CrateRule] = &[
         never: &["klamm_protocol::messages", "klamm_protocol::frame"],
     },
     CrateRule {
-        folder: "tools/handover",
+        folder: "tools/offline/handover",
         ours: &["klamm-protocol", "klamm-storage", "klamm-consensus"],
         tokio: Tokio::Never,
         never: &["klamm_protocol::messages", "klamm_protocol::frame"],
     },
     CrateRule {
-        folder: "tools/restore",
+        folder: "tools/offline/restore",
         ours: &["klamm-protocol", "klamm-storage", "klamm-consensus"],
         tokio: Tokio::Never,
         never: &["klamm_protocol::messages", "klamm_protocol::frame"],
@@ -78,24 +78,43 @@ const CRATE_RULES: &[CrateRule] = &[
         never: &[],
     },
     CrateRule {
-        folder: "client",
-        ours: &["klamm-protocol", "klamm-security"],
+        folder: "support",
+        ours: &["klamm-security"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     CrateRule {
-        folder: "tools/standby",
-        ours: &["klamm-protocol", "klamm-client", "klamm-formats"],
+        folder: "monitoring",
+        ours: &["klamm-client", "klamm-protocol", "klamm-support"],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    CrateRule {
+        folder: "client",
+        ours: &["klamm-protocol", "klamm-security", "klamm-support"],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    CrateRule {
+        folder: "mirror/decisions",
+        ours: &[
+            "klamm-protocol",
+            "klamm-client",
+            "klamm-formats",
+            "klamm-monitoring",
+        ],
         tokio: Tokio::Never,
         never: &[],
     },
     CrateRule {
-        folder: "tools/link",
+        folder: "mirror/shell",
         ours: &[
             "klamm-protocol",
             "klamm-security",
             "klamm-client",
-            "klamm-standby",
+            "klamm-mirror-decisions",
+            "klamm-monitoring",
+            "klamm-support",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -114,19 +133,25 @@ const CRATE_RULES: &[CrateRule] = &[
     },
     CrateRule {
         folder: "platform/http",
-        ours: &["klamm-security", "klamm-client"],
+        ours: &["klamm-security", "klamm-client", "klamm-support"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     CrateRule {
         folder: "platform/object-store",
-        ours: &["klamm-client"],
+        ours: &["klamm-client", "klamm-support"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     CrateRule {
         folder: "platform/registry",
-        ours: &["klamm-protocol", "klamm-client", "klamm-formats", "klamm-http"],
+        ours: &[
+            "klamm-protocol",
+            "klamm-client",
+            "klamm-formats",
+            "klamm-http",
+            "klamm-support",
+        ],
         tokio: Tokio::Anywhere,
         never: &[],
     },
@@ -138,19 +163,48 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-formats",
             "klamm-http",
             "klamm-registry",
+            "klamm-monitoring",
+            "klamm-support",
         ],
         tokio: Tokio::Under("server"),
         never: &[],
     },
     CrateRule {
-        folder: "platform/connect",
+        folder: "platform/connect/runtime",
         ours: &[
-            "klamm-protocol",
             "klamm-client",
             "klamm-formats",
             "klamm-http",
+            "klamm-monitoring",
             "klamm-object-store",
+            "klamm-protocol",
             "klamm-security",
+            "klamm-support",
+        ],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    CrateRule {
+        folder: "platform/connectors",
+        ours: &[
+            "klamm-connect-runtime",
+            "klamm-formats",
+            "klamm-http",
+            "klamm-object-store",
+            "klamm-protocol",
+            "klamm-security",
+            "klamm-support",
+        ],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    CrateRule {
+        folder: "platform/connect",
+        ours: &[
+            "klamm-client",
+            "klamm-http",
+            "klamm-connect-runtime",
+            "klamm-connectors",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -163,6 +217,7 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-http",
             "klamm-security",
             "klamm-balance",
+            "klamm-support",
         ],
         tokio: Tokio::Under("shell"),
         never: &[],
@@ -176,6 +231,8 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-http",
             "klamm-registry",
             "klamm-security",
+            "klamm-monitoring",
+            "klamm-support",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -188,6 +245,8 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-formats",
             "klamm-http",
             "klamm-registry",
+            "klamm-monitoring",
+            "klamm-support",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -201,6 +260,7 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-http",
             "klamm-registry",
             "klamm-security",
+            "klamm-support",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -212,12 +272,14 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-security",
             "klamm-client",
             "klamm-balance",
-            "klamm-standby",
-            "klamm-link",
+            "klamm-mirror-decisions",
+            "klamm-mirror-shell",
             "klamm-object-store",
             "klamm-registry",
             "klamm-sql",
             "klamm-tables",
+            "klamm-monitoring",
+            "klamm-support",
         ],
         tokio: Tokio::Anywhere,
         never: &[],
@@ -230,6 +292,7 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-consensus",
             "klamm-client",
             "klamm-security",
+            "klamm-support",
         ],
         tokio: Tokio::Under("server"),
         never: &[],
@@ -242,7 +305,11 @@ pub fn imports(sources: &[Source]) -> Vec<String> {
         .iter()
         .filter_map(|source| source.path.strip_suffix("/Cargo.toml"));
     let mut complaints: Vec<String> = manifests
-        .filter(|folder| folder.starts_with("platform/") || folder.starts_with("tools/"))
+        .filter(|folder| {
+            ["mirror/", "platform/", "tools/"]
+                .iter()
+                .any(|top| folder.starts_with(top))
+        })
         .filter(|folder| CRATE_RULES.iter().all(|rule| rule.folder != *folder))
         .map(|folder| format!("{folder}: no rule says what this crate may depend on"))
         .collect();
@@ -340,7 +407,8 @@ pub fn leftovers(sources: &[Source]) -> Vec<String> {
             continue;
         }
         // Benchmarks with a steady rate must wait for their clock, and a restore for a store that throttles.
-        let paced = source.path.starts_with("benches/") || source.path == "klamm/src/restore/progress.rs";
+        let paced =
+            source.path.starts_with("benches/") || source.path == "klamm/src/commands/restore/progress.rs";
         for (number, line) in source.text.lines().enumerate() {
             let rust = in_rust
                 .iter()

@@ -7,10 +7,10 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The modules from top to bottom. Each is a directory or file in `broker/src`.
-pub const ORDER: [&str; 38] = [
+pub const ORDER: [&str; 31] = [
     "server",
     "control_plane",
-    "routing",
+    "event_router",
     "quorum",
     "login",
     "relay",
@@ -27,25 +27,18 @@ pub const ORDER: [&str; 38] = [
     "lease",
     "addresses",
     "event",
-    "control_event",
+    "shard_report",
     "peers",
     "job",
-    "quota",
+    "client_quota",
     "connection",
-    "router",
+    "codec",
     "waiting",
     "audit",
     "loggers",
     "state_memory",
     "config",
-    "allowance",
-    "budget",
-    "deadlines",
-    "random",
-    "leaf_mutex",
-    "small_list",
-    "ids",
-    "limits",
+    "base",
 ];
 
 /// Checks that no module uses one above it.

@@ -162,7 +162,7 @@ fn rounded(value: f64) -> f64 {
 }
 
 async fn create(admin: &Admin, arguments: &Bench) -> Result<Str, Failure> {
-    let name = format!("klamm-bench-{}", klamm_client::clock::unix_us());
+    let name = format!("klamm-bench-{}", klamm_support::clock::unix_us());
     let topic = NewTopic {
         name: name.as_str().into(),
         partitions: Some(arguments.partitions),

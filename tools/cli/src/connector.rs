@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use klamm_client::{Admin, properties, web};
+use klamm_client::Admin;
 use klamm_security::{Secret, redact};
+use klamm_support::{properties, web};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 

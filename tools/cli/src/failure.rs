@@ -3,7 +3,8 @@
 use std::io;
 
 use klamm_client::connection::ConnectionError;
-use klamm_client::{Advice, Error, LoginRefused};
+use klamm_client::{Error, LoginRefused};
+use klamm_monitoring::Advice;
 
 /// Why a command failed.
 #[derive(Debug)]

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use klamm_client::Admin;
 use klamm_client::admin::{GroupDescription, QueueStatus};
-use klamm_client::lag::{GroupProgress, LeaderTimeouts, LogPosition, PartitionProgress, ages_at_positions_s};
+use klamm_client::record_times::LogPosition;
+use klamm_monitoring::lag::{
+    GroupProgress, LeaderTimeouts, PartitionProgress, ages_at_positions_s, group_progress, progress_of_groups,
+};
 use klamm_protocol::ids::TopicPartition;
 use serde_json::json;
 
@@ -31,7 +34,7 @@ pub(crate) async fn show_group(
     group: &GroupDescription,
     format: Format,
 ) -> Result<(), Failure> {
-    let progress = admin.group_progress(group, TIMEOUTS).await?;
+    let progress = group_progress(admin, group, TIMEOUTS).await?;
     let ages_s = read_ages_s(admin, vec![&progress]).await;
     let readers = readers(group);
     let mut table = Table::new(&[
@@ -79,7 +82,7 @@ pub(crate) async fn show_group(
 pub(crate) async fn show_all(admin: &Admin, format: Format) -> Result<(), Failure> {
     let mut unseen = Unseen::default();
     let groups = listed_groups(admin, &mut unseen).await?;
-    let all = admin.progress_of_groups(&groups, TIMEOUTS).await?;
+    let all = progress_of_groups(admin, &groups, TIMEOUTS).await?;
     let mut missing = BTreeSet::new();
     for (group, progress) in groups.iter().zip(&all) {
         match progress {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use klamm_client::Admin;
 use klamm_client::admin::{QueueLimit, QueueStatus};
-use klamm_client::lag::ages_s;
+use klamm_monitoring::lag::ages_s;
 use klamm_protocol::Str;
 use serde_json::json;
 

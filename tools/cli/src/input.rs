@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
-use klamm_client::text::Lines;
+use klamm_support::text::Lines;
 use tokio::sync::mpsc;
 
 use crate::json_record;

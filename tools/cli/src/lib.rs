@@ -16,7 +16,6 @@ mod connector_resource;
 mod consume;
 mod elect;
 mod failure;
-mod findings;
 mod group;
 mod group_lag;
 mod group_queue;
@@ -65,10 +64,11 @@ mod unseen;
 mod user;
 mod yaml_value;
 
+pub use klamm_support::clock::unix_ms as now_ms;
+
 pub use self::api_versions::ServedApi;
 pub use self::command::Command;
 pub use self::failure::Failure;
-pub use self::findings::{Findings, MissingKind};
 pub use self::lost::LostArgs;
 pub use self::options::{Access, ClusterArgs, FormatArgs};
 use self::options::{ExecuteArgs, assignment, connect};
@@ -83,4 +83,3 @@ pub use self::seed::Seed;
 pub use self::signals::StopSignals;
 pub use self::standby::StandbyArgs;
 pub use self::timestamps::{iso, timestamp_ms};
-pub use klamm_client::clock::unix_ms as now_ms;

@@ -23,8 +23,8 @@ impl OffsetsFile {
     /// Reads a file, or standard input for `-`.
     pub fn read(path: &Path) -> Result<OffsetsFile, Failure> {
         let text = match path == Path::new("-") {
-            true => klamm_client::text::read(std::io::stdin()),
-            false => std::fs::File::open(path).and_then(klamm_client::text::read),
+            true => klamm_support::text::read(std::io::stdin()),
+            false => std::fs::File::open(path).and_then(klamm_support::text::read),
         };
         let file = text
             .map_err(|error| error.to_string())

@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use klamm_client::connection::ConnectionError;
-use klamm_client::sync::lock;
-use klamm_client::{
-    Admin, Cluster, Dial, Error, MskSignerFactory, Options, SecureDialer, SettingError, Tcp, text,
-};
+use klamm_client::{Admin, Cluster, Error, MskSignerFactory, Options, SecureDialer};
 use klamm_protocol::CollectMap;
+use klamm_support::sync::lock;
+use klamm_support::{Dial, SettingError, Tcp, text};
 
 use crate::{Failure, Format};
 
@@ -80,7 +79,7 @@ pub(crate) fn client_settings(file: &Path) -> Result<Settings, Failure> {
     static READ: Mutex<BTreeMap<PathBuf, Settings>> = Mutex::new(BTreeMap::new());
     let mut read = lock(&READ);
     if !read.contains_key(file) {
-        let settings = klamm_client::properties::read(file).map_err(Failure::Said)?;
+        let settings = klamm_support::properties::read(file).map_err(Failure::Said)?;
         let settings = settings.into_iter().map(|set| (set.name, set.value));
         let settings = with_provided_values(&settings.collect_map());
         let settings = settings.map_err(|problem| Failure::Said(format!("{}: {problem}", file.display())))?;
@@ -95,7 +94,7 @@ fn with_provided_values(written: &Settings) -> Result<Settings, String> {
     let mut settings = written.clone();
     for (name, value) in &mut settings {
         if name.starts_with("sasl.") || name.starts_with("ssl.") {
-            let resolved = klamm_client::providers::resolve(value, written);
+            let resolved = klamm_support::providers::resolve(value, written);
             *value = resolved.map_err(|problem| format!("{name}: {problem}"))?;
         }
     }

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::ValueEnum;
 use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
-use klamm_client::clock::unix_ms;
+use klamm_client::Cluster;
 use klamm_client::producer::ProducerRecord;
-use klamm_client::{Cluster, text};
 use klamm_protocol::Str;
 use klamm_protocol::record::Compression;
+use klamm_support::clock::unix_ms;
+use klamm_support::text;
 use tokio::sync::mpsc;
 
 pub(crate) use self::topic_producer::{SendError, SentRecord, TopicProducer, batch_bytes};

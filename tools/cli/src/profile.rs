@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Subcommand};
-use klamm_client::text;
+use klamm_support::text;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

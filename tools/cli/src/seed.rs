@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 
 use klamm_client::admin::NewTopic;
 use klamm_client::producer::ProducerRecord;
-use klamm_client::{Admin, Cluster, Options, text};
+use klamm_client::{Admin, Cluster, Options};
 use klamm_protocol::Str;
 use klamm_protocol::record::Compression;
+use klamm_support::text;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::{Request, Response, header};
-use klamm_client::{Admin, web};
+use klamm_client::Admin;
 use klamm_sql::{StatementKind, Variables};
+use klamm_support::web;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -111,7 +112,7 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
         if io::stdin().is_terminal() {
             return session.run_shell().await;
         }
-        text = klamm_client::text::read(io::stdin())?;
+        text = klamm_support::text::read(io::stdin())?;
     }
     session.run_all(&text).await
 }
@@ -266,7 +267,7 @@ impl Session {
         if self.depth == DEPTH_MAX {
             return Err(in_file(format!("scripts are nested more than {DEPTH_MAX} deep")));
         }
-        let text = std::fs::File::open(file).and_then(klamm_client::text::read);
+        let text = std::fs::File::open(file).and_then(klamm_support::text::read);
         let text = text.map_err(|error| in_file(error.to_string()))?;
         self.depth += 1;
         let ran = Box::pin(self.run_all(&text)).await;

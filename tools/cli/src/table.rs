@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use klamm_client::Cluster;
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_protocol::Str;
+use klamm_support::clock::unix_ms;
 use klamm_tables::{Admin, ErasureReport, Mode, TableStatus};
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! Times in command line arguments.
 
 use chrono::{DateTime, SecondsFormat};
-use klamm_client::clock::unix_ms;
-use klamm_client::time::instant_ms;
+use klamm_support::clock::unix_ms;
+use klamm_support::time::instant_ms;
 
 /// A date or time, a number since 1970 (`1767225600`), or how long ago (`90s`, `15m`, `2h`, `7d`), as [`instant_ms`]
 /// reads them; returns milliseconds since 1970.

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use klamm_client::clock::unix_ms;
 use klamm_security::Secret;
 use klamm_security::tls::authority::{Authority, IssuedCertificate, Validity};
+use klamm_support::clock::unix_ms;
 use serde_json::json;
 
 use super::{Failure, FormatArgs, Table};
@@ -116,7 +116,7 @@ fn authority(dir: &Path, validity: Validity) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join(CA), dir.join(CA_KEY));
     if certificate.exists() {
         let read =
-            |file: &Path| klamm_client::read_setting_text(file).map_err(|error| file_error(file, &error));
+            |file: &Path| klamm_support::read_setting_text(file).map_err(|error| file_error(file, &error));
         let own = IssuedCertificate {
             certificate: read(&certificate)?,
             key: Secret::new(read(&key)?),

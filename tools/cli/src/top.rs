@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use klamm_client::web;
-use klamm_client::web::{StatusCode, WebError};
 use klamm_security::Secret;
+use klamm_support::web;
+use klamm_support::web::{StatusCode, WebError};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

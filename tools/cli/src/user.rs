@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal};
 
 use clap::Subcommand;
-use klamm_client::text::{self, Lines};
 use klamm_protocol::Str;
 use klamm_security::Secret;
 use klamm_security::sasl::{Mechanism, ScramHash};
+use klamm_support::text;
+use klamm_support::text::Lines;
 use serde_json::json;
 
 use super::{ClusterArgs, Failure, FormatArgs, Table};

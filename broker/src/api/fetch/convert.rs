@@ -8,9 +8,9 @@ use klamm_storage::{FetchedBatches, LogRead, ReadJob};
 use super::{Fetch, FetchCall, Handler, PartitionResult, key_of};
 use crate::IoQueueId;
 use crate::api::next::NextAction;
+use crate::codec::CONVERTED_BELOW;
 use crate::job::Job;
 use crate::job::convert::{Converted, LegacyPartition, LegacyRead};
-use crate::router::CONVERTED_BELOW;
 
 impl Handler<'_> {
     /// For clients that need conversion: picks one log directory that has records for them, at random. One conversion

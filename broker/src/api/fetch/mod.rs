@@ -21,28 +21,13 @@ mod source;
 mod synced;
 mod throttle;
 
+use follower::{ReplicaClaim, follower};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse};
 use klamm_protocol::{ErrorCode, Records, Str, Uuid};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::bug::PlantedBug;
 use klamm_storage::{AbortedJob, AbortedTransaction, FetchedBatches, LogKey};
-
-use crate::ConnectionId;
-use crate::api::next::NextAction;
-use crate::connection::Caller;
-use crate::connection::fetch_budget::{FileRead, PartitionBytes};
-use crate::connection::pipeline::{is_interruptible, is_pipelined};
-use crate::connection::split::{AcceptedFetch, FetchRole, Membership};
-use crate::context::Context;
-use crate::gate::RequestContext;
-use crate::ids::ShardSet;
-use crate::limits::{CONVERTED_BYTES_MAX, EXTRA_PARTITIONS_MAX};
-use crate::replica::{OPEN_TIMEOUT_MS, Partition, ReplicaLogState, ReplicaShard, USUAL_WAIT_MS};
-use crate::router::CONVERTED_BELOW;
-use crate::small_list::SmallList;
-use crate::waiting::{Reader, Watched};
-use follower::{ReplicaClaim, follower};
 use peek::PeekState;
 use repeated::{RepeatedFetch, RepeatedFetches};
 use session::{
@@ -50,6 +35,21 @@ use session::{
     TopicRef,
 };
 use source::ReplicaSelection;
+
+use crate::ConnectionId;
+use crate::api::next::NextAction;
+use crate::base::ids::ShardSet;
+use crate::base::limits::{CONVERTED_BYTES_MAX, EXTRA_PARTITIONS_MAX};
+use crate::base::small_list::SmallList;
+use crate::codec::CONVERTED_BELOW;
+use crate::connection::Caller;
+use crate::connection::fetch_budget::{FileRead, PartitionBytes};
+use crate::connection::pipeline::{is_interruptible, is_pipelined};
+use crate::connection::split::{AcceptedFetch, FetchRole, Membership};
+use crate::context::Context;
+use crate::gate::RequestContext;
+use crate::replica::{OPEN_TIMEOUT_MS, Partition, ReplicaLogState, ReplicaShard, USUAL_WAIT_MS};
+use crate::waiting::{Reader, Watched};
 
 pub(crate) const KEY: i16 = 1;
 

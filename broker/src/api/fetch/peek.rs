@@ -7,11 +7,11 @@ use klamm_protocol::messages::fetch::FetchPartition;
 use super::session::FetchContext;
 use super::{Fetch, FetchCall, Handler, PartitionResult, is_short};
 use crate::api::next::NextAction;
+use crate::codec::CONVERTED_BELOW;
 use crate::connection::PartReply;
 use crate::connection::fetch_budget::PartitionBytes;
 use crate::connection::split::{AcceptedFetch, AvailableBytes, IdlePartition, ReadShare, Reply};
 use crate::event::Effect;
-use crate::router::CONVERTED_BELOW;
 use crate::waiting::Watched;
 
 /// An idle part is asked again after this long, so that its session does not look unused.

@@ -7,8 +7,8 @@ use klamm_protocol::messages::fetch::FetchRequest;
 
 use super::follower::{ReplicaClaim, follower};
 use super::{FetchCall, Handler, PartitionResult, session_request};
+use crate::base::ids::ShardSet;
 use crate::gate::RequestContext;
-use crate::ids::ShardSet;
 
 impl Handler<'_> {
     /// Records the offsets up to which a follower has written.

@@ -7,13 +7,13 @@ use super::session::RequestedPartition;
 use super::{Fetch, FetchCall, Handler, PartitionResult, ZSTD_SINCE, is_short, key_of};
 use crate::IoQueueId;
 use crate::api::next::NextAction;
+use crate::base::ids::Waiter;
+use crate::codec::CONVERTED_BELOW;
 use crate::config::TopicCompression;
 use crate::connection::fetch_budget::{FetchBudget, FileBudget, FileRead, PartitionBytes};
 use crate::connection::split::Reply;
-use crate::ids::Waiter;
 use crate::job::{Job, ReadFailure};
 use crate::replica::{Partition, ReadPurpose, ReplicaLogState};
-use crate::router::CONVERTED_BELOW;
 
 /// How one partition is read.
 #[derive(Clone, Copy, Default)]

@@ -15,10 +15,10 @@ use klamm_storage::LogKey;
 use super::session::{RequestedPartition, TopicRef};
 use super::{FetchCall, Handler, PartitionResult, READ_COMMITTED, TOPIC_IDS_SINCE};
 use crate::ConnectionId;
+use crate::codec::CONVERTED_BELOW;
 use crate::connection::fetch_budget::PartitionBytes;
 use crate::connection::split::IdlePartition;
 use crate::replica::RecentChanges;
-use crate::router::CONVERTED_BELOW;
 use crate::waiting::Watched;
 
 /// Fewer partitions are read faster than they are compared.

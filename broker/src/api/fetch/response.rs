@@ -12,9 +12,9 @@ use super::{Fetch, FetchCall, HINTS_SINCE, Handler, PartitionResult, refuse};
 use crate::IoQueueId;
 use crate::api::leader_hints::node_endpoints;
 use crate::api::next::NextAction;
+use crate::codec::CONVERTED_BELOW;
 use crate::connection::pipeline::{PIPELINE_WANTED, set_read_offset};
 use crate::job::{Job, ReadFailure};
-use crate::router::CONVERTED_BELOW;
 
 /// The first version with the addresses of leaders.
 const ENDPOINTS_SINCE: i16 = 16;

@@ -17,14 +17,15 @@ mod sent_offsets;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use klamm_consensus::MetadataImage;
-use klamm_protocol::{ErrorCode, Str, Uuid, ids::TopicId};
+use klamm_protocol::ids::TopicId;
+use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::LogKey;
 
-use crate::deadlines::earliest;
-use crate::ids::ShardSet;
-use crate::limits::SESSION_ERRORS_MAX;
+use crate::base::deadlines::earliest;
+use crate::base::ids::ShardSet;
+use crate::base::limits::SESSION_ERRORS_MAX;
+use crate::base::small_list::SmallList;
 use crate::replica::{RecentChanges, ReplicaShard};
-use crate::small_list::SmallList;
 use crate::state_memory::{EntryQuota, MemoryLedger, MemoryShare};
 use crate::{ConnectionId, ShardId, Sharding};
 

@@ -5,7 +5,7 @@ use klamm_protocol::Records;
 
 use super::{Fetch, FetchCall, Handler, PartitionResult};
 use crate::api::next::NextAction;
-use crate::small_list::SmallList;
+use crate::base::small_list::SmallList;
 use crate::waiting::WaitLimit;
 
 /// After this time, the response leaves without the unsynced records, and the client asks again.

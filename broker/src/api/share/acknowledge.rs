@@ -13,7 +13,7 @@ use klamm_storage::LogKey;
 use super::{Handler, PartitionAcknowledgements, into_validated, member_of};
 use crate::api::leader_hints::node_endpoints;
 use crate::api::next::NextAction;
-use crate::ids::Waiter;
+use crate::base::ids::Waiter;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::share::{MemberKey, SessionStep, rules_of};
 

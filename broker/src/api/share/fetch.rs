@@ -16,15 +16,15 @@ use klamm_protocol::messages::share_fetch::{
 use klamm_protocol::{ErrorCode, Records};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::LogKey;
+use read::{EmptyRounds, PartitionRead};
 
 use super::{Handler, PartitionAcknowledgements, into_validated, member_of};
 use crate::api::leader_hints::node_endpoints;
 use crate::api::next::NextAction;
-use crate::budget::BackgroundTask;
-use crate::ids::Waiter;
+use crate::base::ids::Waiter;
+use crate::base::work_budget::BackgroundTask;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::share::{AcquiredRange, MemberKey, SessionStep, ShareKey};
-use read::{EmptyRounds, PartitionRead};
 
 /// With this mode, a member gets no more records than it asks for (KIP-1206).
 const RECORD_LIMIT: i8 = 1;

@@ -3,11 +3,11 @@
 //! Strimzi's options apply, with Strimzi's defaults, if the listener has Strimzi's handler or lacks Kafka's URL of the
 //! keys. The options about the connection to the provider apply in both cases.
 
-use klamm_client::SettingError;
-use klamm_client::oauth::{KeyRefresh, ProviderOptions};
 use klamm_security::jwt::{ClaimCheck, JwtRules, TokenRules, check_claim_path};
 use klamm_security::sasl::Mechanism;
 use klamm_security::{JaasEntry, Secret};
+use klamm_support::SettingError;
+use klamm_support::oauth::{KeyRefresh, ProviderOptions};
 
 use super::{ListenerScope, OAuthConfig, StoreSource};
 use crate::config::hints::{TYPOS_MAX, distance};
@@ -30,7 +30,7 @@ const VALIDATION_OPTIONS: &str = "jwks.endpoint.uri jwks.refresh.seconds jwks.re
     custom.claim.check username.claim username.prefix force.jsonpath.username.extraction fallback.username.claim \
     fallback.username.prefix groups.claim groups.claim.delimiter introspection.endpoint.uri";
 
-/// Those that `klamm_client::oauth` reads, for requests for keys and for a node's own login.
+/// Those that `klamm_support::oauth` reads, for requests for keys and for a node's own login.
 const CLIENT_OPTIONS: &str = "server.bearer.token server.bearer.token.location connect.timeout.seconds \
     read.timeout.seconds include.accept.header client.id client.secret client.credentials.grant.type scope audience \
     token.endpoint.uri access.token access.token.location refresh.token refresh.token.location max.token.expiry.seconds \

@@ -7,7 +7,7 @@ use klamm_protocol::messages::fetch::{FetchRequest, FetchTopic};
 
 use super::{RequestEnvelope, ShardRouter, SplitterStep};
 use crate::ShardId;
-use crate::router::Request;
+use crate::codec::Request;
 
 #[inline(never)]
 pub(super) fn split(

@@ -19,10 +19,10 @@ use klamm_storage::ReadJob;
 use super::idle::{IdleScope, IdleShards};
 use super::join::{join, trim_to};
 use super::{Reply, RequestEnvelope, ShardCommand, ShardRouter, SplitterStep};
+use crate::base::ids::ShardSet;
+use crate::codec::{CONVERTED_BELOW, Outbound, Request, Response};
 use crate::connection::fetch_budget::{FetchBudget, FileBudget, FileRead, PartitionBytes};
 use crate::connection::pipeline::is_pipelined;
-use crate::ids::ShardSet;
-use crate::router::{CONVERTED_BELOW, Outbound, Request, Response};
 use crate::{IoQueueId, ShardId};
 
 /// No topic has a longer name.

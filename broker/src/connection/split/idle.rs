@@ -8,7 +8,7 @@ use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, 
 use klamm_protocol::{Str, Uuid};
 
 use crate::ShardId;
-use crate::ids::ShardSet;
+use crate::base::ids::ShardSet;
 
 /// A partition of an idle shard, in a Fetch without a session.
 pub(crate) struct IdlePartition {

@@ -26,7 +26,7 @@ pub(crate) use self::fetch::{AcceptedFetch, AvailableBytes, FetchRole, Membershi
 pub(crate) use self::idle::IdlePartition;
 use self::idle::{IdleScope, IdleShards};
 use super::fetch_budget::{FileBudget, FileRead};
-use crate::router::{Inbound, Outbound, Request, RequestCost};
+use crate::codec::{Inbound, Outbound, Request, RequestCost};
 use crate::{ConnectionId, ConnectionInfo, IoQueueId, RequestId, ShardId, Sharding};
 
 /// The first version of Produce and of Fetch that names topics by id (KIP-516).

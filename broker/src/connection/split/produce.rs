@@ -7,10 +7,10 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use super::{Reply, RequestEnvelope, ShardRouter, SplitterStep};
 use crate::ShardId;
-use crate::ids::ShardSet;
-use crate::limits::EXTRA_PARTITIONS_MAX;
-use crate::router::produced::{ProduceCall, ProduceTopic, transactional_producer};
-use crate::router::{Outbound, Request, Response};
+use crate::base::ids::ShardSet;
+use crate::base::limits::EXTRA_PARTITIONS_MAX;
+use crate::codec::produced::{ProduceCall, ProduceTopic, transactional_producer};
+use crate::codec::{Outbound, Request, Response};
 
 /// A Produce whose parts have begun.
 pub(super) struct SplitProduce {

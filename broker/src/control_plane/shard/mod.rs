@@ -1,22 +1,22 @@
 //! A shard: the state machine that every record passes (`docs/internals/decisions/shards.md`).
 //!
 //! It handles Produce, Fetch and transaction markers for its partitions, their I/O completions, and the responses to its
-//! fetchers. It sends everything else to the control plane as a [control event](crate::control_event). The control plane
+//! fetchers. It sends everything else to the control plane as a [control event](crate::shard_report). The control plane
 //! can borrow its partitions; the shard takes no event meanwhile.
 
 mod requests;
 
 use klamm_storage::IoJob;
+use requests::{PendingRequests, ShardHandler};
 
 use crate::api::fetch::session::FetchSessions;
+use crate::base::deadlines::earliest;
 use crate::context::Context;
-use crate::control_event::{ControlEvents, ReplicaEvent};
-use crate::deadlines::earliest;
 use crate::event::{Effect, Event};
 use crate::replica::ReplicaShard;
+use crate::shard_report::{ControlEvents, ReplicaEvent};
 use crate::state_memory::MemoryLedger;
 use crate::{ConnectionId, IoQueueId, Now, ShardId, Sharding};
-use requests::{PendingRequests, ShardHandler};
 
 /// One of a broker's partition shards, for a driver that runs them in parallel.
 pub struct Shard {

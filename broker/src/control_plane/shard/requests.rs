@@ -11,18 +11,18 @@ use crate::api::fetch::session::FetchSessions;
 use crate::api::fetch::{self, Fetch};
 use crate::api::next::NextAction;
 use crate::api::produce::{self, Produce};
+use crate::base::ids::Waiter;
+use crate::base::limits::RECODED_TIMES_SENT;
+use crate::codec::{Outbound, Request, Response};
 use crate::connection::split::{BeginRequest, Reply, ShardCommand};
 use crate::connection::{Caller, PartReply, ShardMessage};
 use crate::context::Context;
-use crate::control_event::{ControlEvent, ReplicaEvent};
 use crate::event::{Effect, ProduceStage};
 use crate::gate::{self, Authorization, ResponseFilter, quota};
-use crate::ids::Waiter;
 use crate::job::{Job, JobDone, ReadFault};
-use crate::limits::RECODED_TIMES_SENT;
 use crate::metadata::cluster::has_session;
 use crate::replica::{ReplicaShard, RequestWakeup};
-use crate::router::{Outbound, Request, Response};
+use crate::shard_report::{ControlEvent, ReplicaEvent};
 use crate::{CloseReason, ConnectionId, RequestId};
 
 /// Requests that have no response yet, by their [ids in the shard](RequestId::in_shard).

@@ -13,10 +13,10 @@ mod offset_commits;
 pub(crate) mod stop_delay;
 pub(super) mod stuck_producers;
 
+use crate::codec::Request;
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::metadata::brokers::OWN_CLIENT;
-use crate::router::Request;
 
 impl ControlPlane {
     /// Shows an authorized request to the workarounds that follow transactions. Klamm's own client needs none.

@@ -6,6 +6,7 @@
 use klamm_client::connection::ConnectionError;
 use klamm_protocol::{ErrorCode, frame};
 
+use crate::codec::{Request, Response};
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::{KeptCommit, PendingState};
@@ -15,7 +16,6 @@ use crate::metadata::cluster::controller_at;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, PeerResponse};
-use crate::router::{Request, Response};
 use crate::{CloseReason, RequestId};
 
 const KEY: i16 = 28;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ConnectionId;
-use crate::router::Request;
+use crate::codec::Request;
 
 /// How long after AddOffsetsToTxn the producer counts as stuck, unless it has ended its transaction.
 const STUCK_MS: u64 = 5_000;

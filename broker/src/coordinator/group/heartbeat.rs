@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::{ErrorCode, Str};
 
-use crate::limits::MEMBER_IDS_BYTES_MAX;
+use crate::base::limits::MEMBER_IDS_BYTES_MAX;
 
 /// The member epochs that a heartbeat sends to join, to leave, and to leave temporarily as a static member.
 pub(super) const JOINING: i32 = 0;

@@ -23,7 +23,7 @@ use super::streams::StreamsGroup;
 use super::streams::records::StreamsRecord;
 use super::timers::{GroupTimer, GroupTimers};
 use crate::Now;
-use crate::random::Random;
+use crate::base::random::Random;
 
 /// The maximum number of timers that one tick fires. The sessions of very many members may expire at once.
 const TIMERS_PER_TICK: usize = 250;

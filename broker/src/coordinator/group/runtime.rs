@@ -50,10 +50,10 @@ use super::state_task::StateTask;
 use super::streams::RefusedTopics;
 use super::streams::describe::DescribeOptions;
 use crate::Now;
+use crate::base::random::Random;
 use crate::config::{BrokerConfig, CONSUMER, SHARE, STREAMS};
 use crate::connection::Caller;
 use crate::job::pattern::Matched;
-use crate::random::Random;
 use crate::state_memory::{MemoryLedger, MemoryShare, StateMeter, StateUsage, is_service};
 
 /// The group coordinator of a broker, over all partitions of `__consumer_offsets` that it leads.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::Str;
 
-use crate::deadlines::Deadlines;
+use crate::base::deadlines::Deadlines;
 use crate::state_memory::{StateCharge, StateMeter};
 
 /// Identifies a timer by its purpose. At most one timer is set for each value.

@@ -8,10 +8,10 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::rpc::{join_requests, peer_request, state_responses};
 use super::{StateKey, StateRequest, StateResponse};
+use crate::base::limits::PART_ELEMENTS;
 use crate::context::Context;
 use crate::coordinator::remote::TIMEOUT_MS;
 use crate::coordinator::request_batches::{BatchEntry, RequestBatches};
-use crate::limits::PART_ELEMENTS;
 use crate::metadata::brokers::peer;
 use crate::peers::{ConnectionPool, PeerRequest, PeerResponse, PooledConnection};
 

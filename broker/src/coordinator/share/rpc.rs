@@ -13,8 +13,8 @@ use klamm_protocol::messages::{
 use klamm_protocol::{CollectMap, ErrorCode, Str, Uuid};
 
 use super::{ShareState, StateBatch, StateChange, StateKey, StateRequest, StateResponse};
+use crate::codec::Response;
 use crate::peers::{PeerRequest, PeerResponse};
-use crate::router::Response;
 
 /// The timestamp with which a ListOffsets asks for the end of a log.
 const LATEST: i64 = -1;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::ErrorCode;
 
-use crate::limits::{STATE_BATCHES_MAX, STATE_UNORDERED_MAX};
+use crate::base::limits::{STATE_BATCHES_MAX, STATE_UNORDERED_MAX};
 
 /// Consecutive records in the same state. [`crate::share`] has the numbers of the states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

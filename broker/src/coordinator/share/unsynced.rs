@@ -7,9 +7,9 @@ use klamm_protocol::ids::TopicId;
 use klamm_storage::LogKey;
 
 use super::{StateKey, StateRequest};
+use crate::base::ids::Waiter;
 use crate::context::Context;
 use crate::coordinator::share_states::StateRequester;
-use crate::ids::Waiter;
 use crate::replica::Replicas;
 use crate::waiting::WaitLimit;
 

@@ -6,6 +6,8 @@ mod idle_ids;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use additions::HeldAdditions;
+pub(super) use additions::PartitionAddition;
 use klamm_protocol::messages::describe_transactions::TransactionState;
 use klamm_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -29,10 +31,8 @@ use super::outcome_query::{OutcomeQuery, code_of};
 use super::records;
 use super::state::{EPOCH_BUMP, EndTxnAction, NO_PRODUCER_ID, Transaction, TxnState, topics_of};
 use crate::Now;
-use crate::allowance::WriteAllowance;
-use crate::deadlines::earliest;
-use additions::HeldAdditions;
-pub(super) use additions::PartitionAddition;
+use crate::base::deadlines::earliest;
+use crate::base::write_pacing::WriteAllowance;
 
 /// The first version of EndTxn that uses level 2 of `transaction.version`.
 const END_TXN_BUMPS_SINCE: i16 = 5;

@@ -10,8 +10,8 @@ use super::catch_up::CatchUp;
 use super::link::LinkEstimate;
 use super::pipeline::Pipeline;
 use super::turns::ThrottleTurns;
-use crate::deadlines::{Deadlines, earliest};
-use crate::limits::IN_FLIGHT_MAX;
+use crate::base::deadlines::{Deadlines, earliest};
+use crate::base::limits::IN_FLIGHT_MAX;
 
 /// How long a fetch waits for records to be written. After that, it leaves out the partitions that are not done.
 pub(super) const WRITING_MS: u64 = 200;

@@ -13,9 +13,9 @@ use super::fetcher::{BACKOFF_MS, FetchPurpose, PIPELINED_MAX, ReplicaFetcher, Se
 use super::idle::idle_wait_ms;
 use super::turns::REVIEW_MS;
 use crate::IoQueueId;
+use crate::base::leaf_mutex::LeafMutex;
 use crate::connection::pipeline::{CONTINUE, IDLE, PIPELINED};
 use crate::context::Context;
-use crate::leaf_mutex::LeafMutex;
 use crate::metadata::brokers::peer;
 use crate::peers::{CallPurpose, Channel, Peer, PeerRequest};
 use crate::replica::hosted::PartitionMap;

@@ -6,8 +6,8 @@ use klamm_protocol::record::{BatchHeader, TimestampBounds, ValidatedBatch};
 use klamm_storage::{IoJob, ProducerCheck, ProducerError};
 
 use super::{AppendInfo, Marker, Partition};
+use crate::codec::produced::BatchRejection;
 use crate::config::TimestampType;
-use crate::router::produced::BatchRejection;
 
 /// No transaction that was open at a loss lasts longer, with the default of `transaction.max.timeout.ms`.
 const OPEN_AT_LOSS_MS_MAX: u64 = 15 * 60_000;

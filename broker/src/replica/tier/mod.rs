@@ -28,14 +28,14 @@ use self::owner::BucketOwnership;
 use super::partition::{PartitionTierState, name};
 use super::throttle::{RateLimit, RateLimiter};
 use super::{Partition, Replicas};
-use crate::budget::BackgroundTask;
+use crate::base::deadlines::{Deadlines, earliest};
+use crate::base::ids::Waiter;
+use crate::base::leaf_mutex::LeafMutex;
+use crate::base::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE};
+use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
-use crate::deadlines::{Deadlines, earliest};
-use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::tier::{MaintenanceResult, Outcome, Task, TierDone, TierJob};
-use crate::leaf_mutex::LeafMutex;
-use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE};
 
 /// How long the controller may take, and when a proposal is repeated.
 const PROPOSAL_MS: u64 = 2_000;

@@ -19,8 +19,8 @@ use klamm_storage::tier::{
     Bucket, FencedBucket, OwnerEpoch, OwnerMarker, TierError, WritePermit, not_owner_message,
 };
 
+use crate::base::ids::Waiter;
 use crate::context::Context;
-use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::tier::{MarkPrecondition, OwnerState, Task, TierJob};
 

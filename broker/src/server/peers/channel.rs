@@ -13,7 +13,7 @@ use super::Peers;
 use super::attempt::ConnectAttempt;
 use super::connection::PeerConnection;
 use crate::Event;
-use crate::limits::IN_FLIGHT_MAX;
+use crate::base::limits::IN_FLIGHT_MAX;
 use crate::peers::{Channel, Peer, PeerCall, PeerReply};
 use crate::server::event_sink::EventSink;
 

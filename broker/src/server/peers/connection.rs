@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use klamm_client::connection::{ConnectionError, ConnectionStateMachine, ResponseReader, exchange_versions};
-use klamm_client::{Dial, Stream};
+use klamm_support::{Dial, Stream};
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::Event;
-use crate::control_event::{ControlEvents, ReplicaEvent};
 use crate::server::connection_limits::ConnectionOrigin;
+use crate::shard_report::{ControlEvents, ReplicaEvent};
 
 /// How often the control plane learns that a follower is still reading a response.
 const FOLLOWER_REPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use super::Session;
+use crate::base::small_list::SmallList;
+use crate::codec::{Inbound, Request};
 use crate::connection::Splitter;
-use crate::router::{Inbound, Request};
 use crate::server::work_queue::WorkQueue;
-use crate::small_list::SmallList;
 use crate::{Event, RequestId};
 
 /// Split requests that are not delivered to their shards yet. Only Produce requests begin concurrently, so no request

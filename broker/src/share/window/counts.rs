@@ -3,8 +3,8 @@
 use klamm_client::admin::QueueStatus;
 
 use super::{RecordState, ShareWindow};
+use crate::base::limits::UNFINISHED_RECORDS_MAX;
 use crate::config::ShareRules;
-use crate::limits::UNFINISHED_RECORDS_MAX;
 
 impl ShareWindow {
     /// The states of the records before `log_end`. Each offset that was not read yet counts as a record.

@@ -14,10 +14,10 @@
 use std::ops::Range;
 
 use super::{ARCHIVED, ARCHIVING, AVAILABLE, FetchedBatch, RecordState, ShareWindow};
+use crate::base::limits::UNFINISHED_RECORDS_MAX;
 use crate::config::{ShareHolds, ShareRules};
 use crate::coordinator::share::StateBatch;
 use crate::job::labels::{Labels, UnlabelledRange};
-use crate::limits::UNFINISHED_RECORDS_MAX;
 use crate::replica::CompactionProgress;
 use crate::share::schedule::{DeliverySchedule, FreedRecord};
 

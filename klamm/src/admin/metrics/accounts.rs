@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use klamm_client::account::LeftOut;
-use klamm_client::clock::unix_ms;
+use klamm_monitoring::account::LeftOut;
+use klamm_support::clock::unix_ms;
 
 use super::{MetricWriter, SERIES_MAX};
 use crate::admin::accounts::{PartAccounts, PartKind, TaskAccount};
@@ -50,8 +50,8 @@ impl MetricWriter<'_> {
     /// As in Kafka Connect, a worker reports only its own tasks.
     #[cfg(feature = "connect")]
     pub fn connect_tasks(&mut self) -> fmt::Result {
-        use klamm_client::account::ReasonKind;
         use klamm_connect::worker::{TaskAccount, task_accounts};
+        use klamm_monitoring::account::ReasonKind;
 
         /// The name of a metric after `kafka_connect_`, and its value for the tasks that have it.
         type TaskMetric = (&'static str, fn(&TaskAccount) -> Option<u64>);

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use klamm_client::memory::{self, MemoryPool};
 use klamm_http::{WorkKind, WorkStatus};
+use klamm_support::memory;
+use klamm_support::memory::MemoryPool;
 
 use super::{MetricWriter, NONE, SERIES_MAX};
 

@@ -4,14 +4,14 @@
 
 use std::ops::Range;
 
-use klamm_client::clock::unix_ms;
-use klamm_client::time::{WrittenTime, instant_ms};
 use klamm_formats::Codec;
 use klamm_formats::data::{Kind, Schema, logical};
 use klamm_formats::json::{JsonConverter, ONE_OF, raw};
 use klamm_formats::mapping::{SchemaMapping, mark};
 use klamm_formats::protobuf::MessageShape;
 use klamm_formats::time::{DAY_MS, date_text, days, time_text};
+use klamm_support::clock::unix_ms;
+use klamm_support::time::{WrittenTime, instant_ms};
 use serde_json::Value;
 
 use crate::failure::ApiError;

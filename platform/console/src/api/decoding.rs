@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::Admin;
-use klamm_client::memory::value_check;
 use klamm_formats::Codec;
 use klamm_formats::frame::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
 use klamm_formats::json::JsonConverter;
 use klamm_formats::meter::ValueMeter;
 use klamm_protocol::record::Record;
 use klamm_registry::{DecodedValue, Schemas};
+use klamm_support::memory::value_check;
 use tokio::time::{Instant, timeout};
 
 use super::state::ApiState;

@@ -7,8 +7,10 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Json, Path, Query};
 use klamm_client::admin::{GroupListing, OffsetTarget, QueueLimit, QueueStatus, TimeSpec};
-use klamm_client::lag::{GroupProgress, LeaderTimeouts, PartitionProgress, ages_s};
 use klamm_client::{Admin, Error, is_internal_group};
+use klamm_monitoring::lag::{
+    GroupProgress, LeaderTimeouts, PartitionProgress, ages_s, group_progress, progress_in_topic,
+};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use serde::Deserialize;
@@ -185,7 +187,7 @@ pub async fn lag_sums(
         if Instant::now() >= last_start {
             break;
         }
-        let all = admin.progress_in_topic(round, only_topic, TIMEOUTS).await?;
+        let all = progress_in_topic(&admin, round, only_topic, TIMEOUTS).await?;
         let marked = markers_behind(admin, markers, all.iter().flatten().collect()).await;
         for progress in all {
             sums.push(
@@ -220,7 +222,7 @@ pub async fn show(
     let (admin, group) = (&visitor.admin, Str::from(name));
     let described = admin.group(&group).await?;
     let described = described.ok_or_else(|| ApiError::missing(format!("there is no group {group}")))?;
-    let progress = admin.group_progress(&described, TIMEOUTS).await?;
+    let progress = group_progress(&admin, &described, TIMEOUTS).await?;
     let mut readers = BTreeMap::new();
     for member in &described.members {
         for (topic, partitions) in &member.partitions {

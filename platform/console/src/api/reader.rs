@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use klamm_client::memory::{self, CONSOLE_RECORDS};
 use klamm_client::{Cluster, Error};
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_protocol::record::{Batch, Batches, INFLATE_LIMIT_BYTES, Record};
 use klamm_protocol::{CollectMap, ErrorCode, Str};
+use klamm_support::memory;
+use klamm_support::memory::CONSOLE_RECORDS;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::decoding::SchemaDecoder;

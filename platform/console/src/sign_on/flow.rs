@@ -5,9 +5,9 @@ use std::fmt;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
-use klamm_client::oauth::form_encode;
 use klamm_security::Secret;
 use klamm_security::jwt::{JwtError, JwtRules, TokenRules, TokenUser};
+use klamm_support::oauth::form_encode;
 use serde_json::{Map, Value};
 
 use super::config::{SignOnConfig, web_url};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use klamm_client::clock::unix_ms;
-use klamm_client::oauth::{
+use klamm_security::Secret;
+use klamm_support::clock::unix_ms;
+use klamm_support::oauth::{
     ClientSecret, IdentityProvider, KeyRefresh, ProviderError, ProviderOptions, SigningKeys,
 };
-use klamm_security::Secret;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::admin::{NewTopic, TimeSpec};
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumerOptions, StartPosition};
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
-use klamm_client::sync::lock;
 use klamm_client::{Admin, Cluster, Consumer, Error, Options, Producer};
 use klamm_protocol::Str;
+use klamm_support::clock::unix_ms;
+use klamm_support::sync::lock;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 

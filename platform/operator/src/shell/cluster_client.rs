@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use klamm_balance::DRAINED;
 use klamm_client::admin::{ConfigChange, ConfigResource, ConfigSource, NewTopic};
-use klamm_client::{Admin, Cluster, Dial, Error, Options, SecureDialer, Tcp};
+use klamm_client::{Admin, Cluster, Error, Options, SecureDialer};
 use klamm_http::Listener;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::alter_client_quotas::{EntityData, OpData};
 use klamm_protocol::{CollectMap, ErrorCode, Str};
 use klamm_security::Secret;
 use klamm_security::sasl::ScramHash;
+use klamm_support::{Dial, Tcp};
 use serde_json::{Value, json};
 
 use super::generator::RandomGenerator;

@@ -14,17 +14,17 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cache::ObjectCache;
 use futures_util::StreamExt;
-use klamm_client::sync::lock;
+use klamm_support::sync::lock;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::runtime::{WatchStreamExt, watcher};
+use kube_client::{KubeClient, built_in, resource, trim_pod};
+pub use restarter::keep_restarting;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::object::{CLUSTER, Kind, Object, ObjectId};
 use crate::plan::Context;
-use cache::ObjectCache;
-use kube_client::{KubeClient, built_in, resource, trim_pod};
-pub use restarter::keep_restarting;
 
 /// How the operator is started.
 #[derive(Clone, Debug)]

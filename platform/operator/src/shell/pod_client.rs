@@ -8,9 +8,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use futures_util::future::{join, join_all};
 use hyper::{Request, header};
-use klamm_client::{Dial, SecureDialer, Tcp, web};
+use klamm_client::SecureDialer;
 use klamm_protocol::CollectMap;
 use klamm_security::Secret;
+use klamm_support::{Dial, Tcp, web};
 use serde_json::Value;
 use tokio::time::timeout;
 

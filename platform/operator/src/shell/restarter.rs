@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use serde_json::json;
 
 use super::kube_client::{KubeClient, built_in};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 

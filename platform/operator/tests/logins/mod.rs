@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use klamm_client::properties;
 use klamm_operator::object::{Kind, ObjectId};
 use klamm_security::JaasEntry;
+use klamm_support::properties;
 use serde_json::{Value, json};
 
 use crate::fake_cluster::FakeCluster;

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use axum::body::Body;
 use klamm_client::admin::{CommittedOffset, OffsetTarget};
-use klamm_client::clock::until_tick;
 use klamm_client::consumer::{ConsumerOptions, GroupOptions, StartPosition};
-use klamm_client::memory::PROXY_RECORDS;
 use klamm_client::{Consumer, Error};
 use klamm_http::acl::ResourceType;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str, Uuid};
+use klamm_support::clock::until_tick;
+use klamm_support::memory::PROXY_RECORDS;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 
 use klamm_client::consumer::ConsumedRecord;
-use klamm_client::memory::{MemoryPermit, PROXY_RECORDS};
 use klamm_formats::frame;
 use klamm_formats::json::raw;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_support::memory::{MemoryPermit, PROXY_RECORDS};
 
 use crate::embedded::{Decoder, write_base64};
 use crate::failure::ProxyError;

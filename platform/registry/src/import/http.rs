@@ -7,9 +7,10 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use klamm_client::outbound::OutboundDialer;
-use klamm_client::web::Client;
-use klamm_client::{Dial, SecureDialer, providers};
+use klamm_client::SecureDialer;
+use klamm_support::outbound::OutboundDialer;
+use klamm_support::web::Client;
+use klamm_support::{Dial, providers};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use klamm_client::account::Reason;
 use klamm_formats::json::raw as json;
+use klamm_monitoring::account::Reason;
 
 use super::event::InputRecord;
 use crate::catalog::DataSource;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use klamm_client::account::RecordAccount;
 use klamm_formats::json::{read_schemaless, to_json};
+use klamm_monitoring::account::RecordAccount;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 

@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use futures_util::{FutureExt, StreamExt};
 use http_body::Frame;
-use klamm_client::clock::unix_ms;
 use klamm_client::producer::Delivery;
+use klamm_support::clock::unix_ms;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumedRecord, Consumer, StartPosition};
-use klamm_client::sync::lock;
 use klamm_client::{Admin, Cluster, Error};
 use klamm_http::Account;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_support::clock::unix_ms;
+use klamm_support::sync::lock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::ServerError;

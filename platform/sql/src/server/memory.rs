@@ -1,7 +1,8 @@
 //! [`MemoryReservation`]: the in-memory state of one transient query or request. One that needs more than its pool has
 //! left fails, and the others continue.
 
-use klamm_client::memory::{self, MemoryPermit, MemoryPressure, SQL_QUERIES, SQL_TASKS};
+use klamm_support::memory;
+use klamm_support::memory::{MemoryPermit, MemoryPressure, SQL_QUERIES, SQL_TASKS};
 
 use crate::engine::RecordCache;
 

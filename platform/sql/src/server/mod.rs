@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
 use klamm_client::Options;
-use klamm_client::account::RecordAccount;
-use klamm_client::sync::lock;
 use klamm_http::{BrokerAuth, PlatformService};
+use klamm_monitoring::account::RecordAccount;
+use klamm_support::sync::lock;
 
 pub use self::connect::ConnectClient;
 use self::node::Server;

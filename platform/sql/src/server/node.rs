@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
-use klamm_client::sync::lock;
 use klamm_client::{Cluster, Options, Producer};
 use klamm_http::acl::Operation;
 use klamm_http::{Account, BrokerAuth, WorkKind, WorkStatus};
+use klamm_support::sync::lock;
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
 use super::authorization::{self, Owners};

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use klamm_client::Cluster;
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumedRecord, Consumer, ConsumerOptions, StartPosition};
-use klamm_client::memory::{MemoryPermit, SQL_RECORDS};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_support::clock::unix_ms;
+use klamm_support::memory::{MemoryPermit, SQL_RECORDS};
 
 use crate::engine::{Headers, InputRecord};
 

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use klamm_client::admin::NewTopic;
-use klamm_client::clock::unix_ms;
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Options, Producer};
 use klamm_protocol::Str;
+use klamm_support::clock::unix_ms;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

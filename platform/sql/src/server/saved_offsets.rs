@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use klamm_client::account::RecordAccount;
 use klamm_client::admin::{CommittedOffset, TimeSpec};
 use klamm_client::consumer::{ConsumedRecord, StartPosition};
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Error, Producer};
+use klamm_monitoring::account::RecordAccount;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use serde::{Deserialize, Serialize};

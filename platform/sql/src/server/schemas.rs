@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use klamm_client::memory::value_check;
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::meter::ValueMeter;
 use klamm_formats::protobuf::MessageCodec;
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
 use klamm_registry::{Operation, RegistryError, SchemaCandidate};
+use klamm_support::memory::value_check;
 
 use super::error::ServerError;
 use super::services::RegistryHandle;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
-use klamm_client::sync::lock;
 use klamm_client::{ConnectionPool, Options};
 use klamm_http::Account;
 use klamm_http::acl::{Operation, PatternType, ResourceType};
 use klamm_registry::{RegistryError, Schemas};
+use klamm_support::sync::lock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -13,8 +13,8 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use klamm_client::memory::{MemoryPermit, SQL_STORES};
-use klamm_client::sync::lock;
+use klamm_support::memory::{MemoryPermit, SQL_STORES};
+use klamm_support::sync::lock;
 
 use super::store::StoreCaches;
 use super::system::random_u64;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use klamm_client::clock::unix_ms;
 use klamm_client::{Admin, is_internal_topic};
 use klamm_protocol::CollectMap;
+use klamm_support::clock::unix_ms;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

@@ -13,8 +13,8 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use klamm_client::memory::SQL_RECORDS;
-use klamm_client::sync::lock;
+use klamm_support::memory::SQL_RECORDS;
+use klamm_support::sync::lock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::timeout;

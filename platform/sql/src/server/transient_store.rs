@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use klamm_client::clock::unix_ms;
+use klamm_support::clock::unix_ms;
 
 use super::state_dir::{MemtableQuota, StateDir};
 use super::store::PersistentStore;

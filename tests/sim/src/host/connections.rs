@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bytes::Buf;
 use klamm_broker::connection::{FlowState, Splitter};
 use klamm_broker::peers::{Channel, PeerCall, PeerReply};
-use klamm_broker::{ConnectionId, ConnectionInfo, RequestId, router};
+use klamm_broker::{ConnectionId, ConnectionInfo, RequestId, codec};
 
 use super::{Host, Server};
 use crate::event::{HostEvent, Segment, StateMachineId, ThreadId};
@@ -149,8 +149,8 @@ impl Host {
                 return;
             };
             let decoded = match server.for_nodes {
-                true => router::nodes::decode(frame),
-                false => router::decode(frame),
+                true => codec::nodes::decode(frame),
+                false => codec::decode(frame),
             };
             match decoded {
                 Ok(inbound) => {
@@ -170,7 +170,7 @@ impl Host {
         }
     }
 
-    pub(super) fn respond(&mut self, id: RequestId, response: Option<router::Outbound>) {
+    pub(super) fn respond(&mut self, id: RequestId, response: Option<codec::Outbound>) {
         let link = LinkId(id.connection.0);
         let Some(running) = &mut self.running else { return };
         let Some(server) = running.servers.get_mut(&link) else {
@@ -185,7 +185,7 @@ impl Host {
         }
         running.freed.push_back(link);
         for response in left.into_iter().flatten() {
-            match router::encode(&response) {
+            match codec::encode(&response) {
                 Ok(parts) => {
                     let bytes = Segment::Bytes(parts.concat().into());
                     self.shared.borrow().send_to_client(link, bytes);

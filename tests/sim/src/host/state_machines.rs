@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use klamm_broker::connection::{Metadata, Splitter};
-use klamm_broker::routing::{Destination, EventQueue, RoutingDriver};
+use klamm_broker::event_router::{Destination, EventQueue, RoutingDriver};
 use klamm_broker::{ConnectionId, Effect, Now, ShardId, Sharding};
 
 use super::{Host, ProcessEnd, RunningBroker};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use klamm_broker::connection::Splitter;
-use klamm_broker::routing::{Destination, EventRouter};
+use klamm_broker::event_router::{Destination, EventRouter};
 
 use super::Host;
 use crate::event::{HostEvent, ThreadId};

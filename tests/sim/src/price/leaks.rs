@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use klamm_broker::router::SERVED;
+use klamm_broker::codec::SERVED;
 use klamm_protocol::Uuid;
 use klamm_protocol::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use klamm_protocol::messages::create_acls::{AclCreation, CreateAclsRequest};

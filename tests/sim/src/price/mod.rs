@@ -18,20 +18,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use klamm_broker::codec::{SERVED, SupportedApi};
 use klamm_broker::config::{self, Assignment, BrokerConfig, Origin};
 use klamm_broker::connection::Connection;
-use klamm_broker::router::{self, SERVED, SupportedApi};
 use klamm_broker::{
-    ConnectionId, ConnectionInfo, ControlPlane, Effect, Event, Now, RequestId, StateMachines,
+    ConnectionId, ConnectionInfo, ControlPlane, Effect, Event, Now, RequestId, StateMachines, codec,
 };
 use klamm_security::Identity;
 use klamm_storage::io_queue;
 use klamm_storage::sys::Fs;
 use klamm_storage::sys::memory::MemoryFs;
-
-use crate::random::Random;
 use memory::CountingAllocator;
 use requests::{Names, Writer};
+
+use crate::random::Random;
 
 const CLIENT: ConnectionId = ConnectionId(1);
 const START_MS: i64 = 1_700_000_000_000;
@@ -87,11 +87,11 @@ impl MeasuredCost {
 }
 
 /// Every group has settings, whether it exists or not, and so has every subscription to metrics.
-fn defaults_of(request: &router::Request) -> usize {
+fn defaults_of(request: &codec::Request) -> usize {
     const METRICS_AND_GROUP: [i8; 2] = [16, 32];
     /// With their documentation.
     const SETTINGS_BYTES: usize = 5_000;
-    let router::Request::DescribeConfigs(request) = request else {
+    let codec::Request::DescribeConfigs(request) = request else {
         return 0;
     };
     let types = request.resources.iter().map(|resource| resource.resource_type);
@@ -153,7 +153,7 @@ pub fn send_as_node(seed: u64, count: u64) {
         .texts
         .push(broker.state_machines.node.image().cluster_id.to_string());
     for _ in 0..count {
-        let (row, version) = choose(&mut random, router::nodes::BETWEEN_NODES);
+        let (row, version) = choose(&mut random, codec::nodes::BETWEEN_NODES);
         broker.ask(Writer::new(&mut random, &broker.names).request(row.key, version));
     }
 }
@@ -296,7 +296,7 @@ impl Broker {
         CountingAllocator::forget_peak();
         self.connection.receive(frame);
         if let Some((sequence, frame)) = self.connection.begin()
-            && let Ok(inbound) = router::decode(frame.clone()).or_else(|_| router::nodes::decode(frame))
+            && let Ok(inbound) = codec::decode(frame.clone()).or_else(|_| codec::nodes::decode(frame))
         {
             cost.defaults = defaults_of(&inbound.request);
             let first = self.connection.cut(sequence, inbound);
@@ -334,10 +334,10 @@ impl Broker {
         let Some((_, response)) = self.connection.leave() else {
             return false;
         };
-        let parts = response.and_then(|response| match router::encode(&response) {
+        let parts = response.and_then(|response| match codec::encode(&response) {
             Ok(parts) => Some(parts),
-            Err(router::ResponseError::TooLarge { .. }) => None,
-            Err(router::ResponseError::Encode(error)) => {
+            Err(codec::ResponseError::TooLarge { .. }) => None,
+            Err(codec::ResponseError::Encode(error)) => {
                 cost.is_unsendable = true;
                 eprintln!(
                     "an answer in version {} cannot be encoded: {error}",
@@ -351,7 +351,7 @@ impl Broker {
         true
     }
 
-    fn request(&mut self, sequence: u64, inbound: router::Inbound, cost: &mut MeasuredCost) {
+    fn request(&mut self, sequence: u64, inbound: codec::Inbound, cost: &mut MeasuredCost) {
         let id = RequestId {
             connection: CLIENT,
             sequence,

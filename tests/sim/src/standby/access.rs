@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use klamm_client::{Call, Metadata};
+use klamm_mirror_decisions::{ClusterAccess, ExpectedSource, LinkError, LinkJournal};
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::{Str, standby};
-use klamm_standby::{ClusterAccess, ExpectedSource, LinkError, LinkJournal};
 
 use super::auditor::check_succession;
 use crate::clients::Client;

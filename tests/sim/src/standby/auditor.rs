@@ -1,6 +1,6 @@
 //! The rule for the journal: only a newer cut of the same history, or a failover, replaces the last complete cut.
 
-use klamm_standby::{Cut, LinkJournal};
+use klamm_mirror_decisions::{Cut, LinkJournal};
 
 /// The one topic that the primary deletes, and may create again.
 pub(super) const SCRATCH: &str = "scratch";

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use klamm_client::Call;
+use klamm_mirror_decisions::{ClusterAccess, LinkError};
 use klamm_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
@@ -21,7 +22,6 @@ use klamm_protocol::messages::txn_offset_commit::{
 use klamm_protocol::record::control::ControlRecord;
 use klamm_protocol::record::{Batch, BatchBuilder, Batches, Compression, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Records};
-use klamm_standby::{ClusterAccess, LinkError};
 
 use super::access::SimAccess;
 

@@ -7,6 +7,11 @@ use std::sync::Arc;
 use klamm_client::admin::MIRROR_SOURCE;
 use klamm_client::consumer::ConsumedRecord;
 use klamm_client::{Call, Metadata};
+use klamm_mirror_decisions::{
+    AuditAccess, AuditedKeys, AuditedLog, ClusterAccess, CopyAccess, CopyPlanner, Cut, CutTracker,
+    DifferingMirror, LinkError, LinkState, MirrorProgress, MirrorTopic, PartitionRead, PartitionResults,
+    RecordCopy, ReplacedMirrors, fetch_request, fetched_partitions,
+};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
 use klamm_protocol::messages::describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
@@ -15,11 +20,6 @@ use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRe
 use klamm_protocol::messages::mirror_records::{MirrorRecordsRequest, MirrorRecordsResponse};
 use klamm_protocol::standby::SETTLED;
 use klamm_protocol::{Str, Uuid};
-use klamm_standby::{
-    AuditAccess, AuditedKeys, AuditedLog, ClusterAccess, CopyAccess, CopyPlanner, Cut, CutTracker,
-    DifferingMirror, LinkError, LinkState, MirrorProgress, MirrorTopic, PartitionRead, PartitionResults,
-    RecordCopy, ReplacedMirrors, fetch_request, fetched_partitions,
-};
 
 use super::access::{LinkBug, SimAccess, metadata_request};
 use super::auditor::SCRATCH;

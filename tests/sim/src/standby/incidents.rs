@@ -1,7 +1,7 @@
 //! What happens to a link between its failovers: drills, deleted topics, mirrors in trouble, and a primary that goes back.
 
+use klamm_mirror_decisions::{ClusterAccess, LinkError, request_drill, request_drill_end};
 use klamm_protocol::ids::TopicId;
-use klamm_standby::{ClusterAccess, LinkError, request_drill, request_drill_end};
 
 use super::access::SimAccess;
 use super::auditor::SCRATCH;

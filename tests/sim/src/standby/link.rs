@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-use klamm_protocol::Str;
-use klamm_standby::{
+use klamm_mirror_decisions::{
     ClusterAccess, ExpectedSource, LinkContext, LinkError, LinkHost, LinkJournal, LinkPhase, LinkRunner,
     LinkState, RecordCopy, TaskMutex, set_peer, set_role,
 };
+use klamm_protocol::Str;
 
 use super::access::{SimAccess, Sites};
 use super::bank::copied_topics;

@@ -1,10 +1,10 @@
 //! One quota, which stands for the users, ACLs and quotas that a link copies.
 
+use klamm_mirror_decisions::{ClusterAccess, LinkError};
 use klamm_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
 use klamm_protocol::messages::describe_client_quotas::DescribeClientQuotasRequest;
-use klamm_standby::{ClusterAccess, LinkError};
 
 use super::access::SimAccess;
 use super::bank::checked;

@@ -1,6 +1,7 @@
 //! Creates and deletes topics, and reads and sets the sources of mirrors.
 
 use klamm_client::admin::MIRROR_SOURCE;
+use klamm_mirror_decisions::{ClusterAccess, LinkError};
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -10,7 +11,6 @@ use klamm_protocol::messages::incremental_alter_configs::{
 use klamm_protocol::messages::mirror_records::MirrorRecordsRequest;
 use klamm_protocol::record::{BatchBuilder, Compression};
 use klamm_protocol::{ErrorCode, Records, Str, Uuid};
-use klamm_standby::{ClusterAccess, LinkError};
 
 use super::access::SimAccess;
 use super::bank::{COUNTS, checked};

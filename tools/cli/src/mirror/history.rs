@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_client::admin::{Admin, TimeSpec};
-use klamm_link::mirror::bounds::MirrorBounds;
-use klamm_link::mirror::output::inform;
-use klamm_link::mirror::reader::{Offsets, offsets};
-use klamm_link::mirror::state::{
+use klamm_mirror_decisions::TopicSelection;
+use klamm_mirror_shell::copy::bounds::MirrorBounds;
+use klamm_mirror_shell::copy::output::inform;
+use klamm_mirror_shell::copy::reader::{Offsets, offsets};
+use klamm_mirror_shell::copy::state::{
     MirrorState, StateChange, TOPIC, latest_prefix, own_retention_key, start_key,
 };
-use klamm_link::mirror::topics::Topics;
-use klamm_link::mirror::warnings::listed;
+use klamm_mirror_shell::copy::topics::Topics;
+use klamm_mirror_shell::copy::warnings::listed;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{Str, Uuid};
-use klamm_standby::TopicSelection;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -1,18 +1,11 @@
 //! `klamm mirror`: follows the topics of another cluster until the switch ([docs/operate/migration.md](../../../../docs/operate/migration.md)).
 //!
-//! [`klamm_link::mirror`] copies the topics and their records, and `history` limits those. `groups` copies committed offsets. On
-//! request, `security` copies ACLs and quotas, and `registry` schemas. `check` makes the [`Findings`] of what would not arrive,
-//! which the `switch` obeys.
+//! [`klamm_mirror_shell::copy`] copies the topics and their records, and [`klamm_mirror_shell::migration`] the rest. This module has
+//! the arguments and the command's loop. `history` limits what is copied, `registry` follows schemas, and `switch` ends the copy.
 
-mod check;
-mod groups;
 mod history;
-mod lockout;
 mod registry;
-mod schemas;
-mod security;
 mod switch;
-mod unverified;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -20,27 +13,41 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
 use klamm_client::{Admin, Cluster, Error};
-use klamm_link::mirror::output::{PrintedProblems, warn};
-use klamm_link::mirror::progress::SharedAccount;
-use klamm_link::mirror::reader::Offsets;
-use klamm_link::mirror::rounds::CopyLoop;
-use klamm_link::mirror::state::MirrorState;
-use klamm_link::mirror::topics::{TopicFindings, Topics, mirrors_of};
-use klamm_link::mirror::{BACKOFF, progress};
-use klamm_standby::{MirrorProgress, TopicSelection};
+use klamm_mirror_decisions::{MirrorProgress, TopicSelection};
+use klamm_mirror_shell::copy::output::{PrintedProblems, warn};
+use klamm_mirror_shell::copy::progress::SharedAccount;
+use klamm_mirror_shell::copy::reader::Offsets;
+use klamm_mirror_shell::copy::rounds::CopyLoop;
+use klamm_mirror_shell::copy::state::MirrorState;
+use klamm_mirror_shell::copy::topics::{TopicFindings, Topics, mirrors_of};
+use klamm_mirror_shell::copy::{BACKOFF, progress};
+use klamm_mirror_shell::findings::{Findings, MissingKind as Kind};
+use klamm_mirror_shell::migration::check::MigrationCheck;
+use klamm_mirror_shell::migration::groups::Groups;
+use klamm_mirror_shell::migration::security::{SecurityCopy, SecurityScope};
+use klamm_mirror_shell::migration::{schemas, unverified};
+use klamm_support::clock::unix_ms;
 
-use self::check::MigrationCheck;
-use self::groups::Groups;
 use self::history::HistoryArgs;
 use self::registry::RegistryCopy;
-use self::security::{SecurityArgs, SecurityCopy};
 use super::{Access, ClusterArgs, Failure, connect};
+use crate::options::client_settings;
 use crate::signals::StopSignals;
 use crate::standby_role::{has_drill, is_standby};
 use crate::timestamps::print_understood_time;
-use crate::{Findings, MissingKind as Kind};
+
+/// What is copied besides topics and offsets.
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(id = "security", multiple = true, requires = "from")]
+struct SecurityArgs {
+    /// Also copy all ACLs, and follow their changes. The destination's own ACLs stay. Passwords are not copied.
+    #[arg(long)]
+    copy_acls: bool,
+    /// Also copy all client quotas, and follow their changes. The destination's own quotas stay.
+    #[arg(long)]
+    copy_quotas: bool,
+}
 
 /// The values of `--accept-missing`.
 const KINDS: [Kind; 8] = [
@@ -183,7 +190,24 @@ async fn follow(arguments: Mirror, gaps: &CopyGaps) -> Result<(), Failure> {
     refuse_standby(&Admin::new(destination.clone())).await?;
     refuse_drill(&Admin::new(source.clone())).await?;
     let source_id = source.metadata().cluster_id.clone().unwrap_or_default();
-    let mut security = SecurityCopy::new(arguments.security, &source, &destination, &at.access, &access)?;
+    let SecurityArgs {
+        copy_acls,
+        copy_quotas,
+    } = arguments.security;
+    let settings_of = |access: &Access| {
+        let settings = access.command_config.as_deref().map(client_settings);
+        settings.transpose().map(Option::unwrap_or_default)
+    };
+    let mut security = SecurityCopy::new(
+        SecurityScope {
+            copy_acls,
+            copy_quotas,
+        },
+        &source,
+        &destination,
+        &settings_of(&at.access)?,
+        &settings_of(&access)?,
+    );
     security.is_dry_run = arguments.dry_run;
     let registry = arguments.from_registry.as_deref();
     let mut registry = registry

@@ -1,12 +1,12 @@
 //! `klamm mirror --from-registry`: follows another schema registry over its HTTP API. `klamm_registry` makes the copy.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use klamm_client::Cluster;
-use klamm_link::mirror::output::PrintedProblems;
+use klamm_mirror_shell::copy::output::PrintedProblems;
+use klamm_mirror_shell::migration::schemas::RegistryReport;
 
 use crate::{Access, Failure};
 
@@ -16,22 +16,12 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The pause after a copy, as a multiple of its duration. Hosted registries limit the rate of requests.
 const PAUSE_FACTOR: u32 = 5;
 
-/// The result of one copy.
-#[derive(Default)]
-pub struct RegistryReport {
-    /// A line for each thing that does not arrive.
-    pub missing: Vec<String>,
-    pub warnings: Vec<String>,
-    /// The source's ids; `None` if it could not be read.
-    pub source_ids: Option<BTreeSet<i32>>,
-}
-
 /// The copy of a registry.
 pub struct RegistryCopy {
     #[cfg(feature = "registry")]
     import: klamm_registry::RegistryImport,
     #[cfg(feature = "registry")]
-    state: klamm_link::mirror::state::MirrorState,
+    state: klamm_mirror_shell::copy::state::MirrorState,
 }
 
 impl RegistryCopy {
@@ -63,7 +53,7 @@ impl RegistryCopy {
         let import = klamm_registry::RegistryImport::new(url, &settings, destination.options().clone());
         Ok(RegistryCopy {
             import: import.map_err(|problem| Failure::Said(format!("--from-registry: {problem}")))?,
-            state: klamm_link::mirror::state::MirrorState::silent(klamm_client::Admin::new(
+            state: klamm_mirror_shell::copy::state::MirrorState::silent(klamm_client::Admin::new(
                 destination.sibling(),
             )),
         })
@@ -81,7 +71,7 @@ impl RegistryCopy {
 
     async fn try_copy(&mut self, is_dry_run: bool) -> Result<RegistryReport, String> {
         self.state.load().await.map_err(|error| error.to_string())?;
-        let prefix = klamm_link::mirror::state::schemas_prefix(self.import.url());
+        let prefix = klamm_mirror_shell::copy::state::schemas_prefix(self.import.url());
         let keys = self.state.keys(&prefix).into_iter();
         let copied = keys.filter_map(|key| Some((key[prefix.len()..].to_owned(), self.state.get(&key)?)));
         let report = self.import.run(copied.collect(), is_dry_run).await?;

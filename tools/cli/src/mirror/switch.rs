@@ -5,18 +5,19 @@ use std::time::{Duration, Instant};
 
 use klamm_client::admin::TimeSpec;
 use klamm_client::{Admin, Error};
-use klamm_link::mirror::reader::{Offsets, offsets};
-use klamm_link::mirror::state::{MirrorState, opened_key};
-use klamm_link::mirror::topics::{has_definitions, open};
-use klamm_link::mirror::warnings::listed;
+use klamm_mirror_shell::copy::reader::{Offsets, offsets};
+use klamm_mirror_shell::copy::state::{MirrorState, opened_key};
+use klamm_mirror_shell::copy::topics::{has_definitions, open};
+use klamm_mirror_shell::copy::warnings::listed;
+use klamm_mirror_shell::findings::{Findings, MissingKind as Kind};
+use klamm_mirror_shell::migration::check::{ends_of, locked_mirrors};
+use klamm_mirror_shell::migration::schemas;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use serde_json::json;
 
-use super::check::{ends_of, locked_mirrors};
 use super::registry::RegistryCopy;
-use super::{Failure, MirrorSession, counted, refuse_drill, schemas};
-use crate::{Findings, MissingKind as Kind};
+use super::{Failure, MirrorSession, counted, refuse_drill};
 
 /// The beginnings of the names of topics to which brokers write their own metrics, as long as they run.
 const BROKER_METRICS: [&str; 3] = [

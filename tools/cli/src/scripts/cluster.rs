@@ -4,9 +4,9 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Subcommand;
-use klamm_client::web;
 use klamm_protocol::messages;
 use klamm_protocol::messages::api_versions::ApiVersionsRequest;
+use klamm_support::web;
 use tokio::time::{Instant, sleep};
 
 use super::server::{JAVA_START, PAUSE, Server};

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use clap::ArgGroup;
 use klamm_client::Admin;
 use klamm_client::admin::{GroupDescription, GroupListing, GroupMember, OffsetTarget, TimeSpec};
-use klamm_client::clock::unix_ms;
-use klamm_client::time::iso_duration_ms;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_support::clock::unix_ms;
+use klamm_support::time::iso_duration_ms;
 
 use super::java::joined;
 use super::server::Server;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use klamm_client::{Admin, Error, Options, properties};
+use klamm_client::{Admin, Error, Options};
 use klamm_protocol::CollectMap;
+use klamm_support::properties;
 use tokio::time::{Instant, sleep};
 
 use super::java::joined;

@@ -7,18 +7,18 @@ use std::time::Duration;
 use klamm_client::admin::{ConfigChange, ConfigResource, TimeSpec};
 use klamm_client::key_generations::GENERATIONS_TOPIC;
 use klamm_client::{Admin, Cluster};
-use klamm_link::access::ClientAccess;
-use klamm_link::broker_check::is_klamm;
-use klamm_link::definition::{ClusterEndpoint, LinkDefinition};
-use klamm_link::mirror::warnings::listed;
-use klamm_link::security::WITHHELD;
-use klamm_protocol::messages::backup::CREDENTIALS;
-use klamm_protocol::standby::CredentialsReport;
-use klamm_standby::{
+use klamm_mirror_decisions::{
     ASSUMED, CONFIRMED, ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkPhase, LinkState, RECEIPTS_TOPIC,
     SourceError, TopicSelection, backup_step, check_partitions, cluster_role, is_copied, keep_generations,
     remove_link_settings, set_link, set_peer, set_role,
 };
+use klamm_mirror_shell::access::ClientAccess;
+use klamm_mirror_shell::broker_check::is_klamm;
+use klamm_mirror_shell::copy::warnings::listed;
+use klamm_mirror_shell::definition::{ClusterEndpoint, LinkDefinition};
+use klamm_mirror_shell::security::WITHHELD;
+use klamm_protocol::messages::backup::CREDENTIALS;
+use klamm_protocol::standby::CredentialsReport;
 
 use super::failover::await_new_cut;
 use super::missing::find_uncopied;
@@ -185,7 +185,8 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     }
     find_uncopied(&primary, &Admin::new(here.clone()), is_peer_klamm)
         .await
-        .check(&[])?;
+        .check(&[])
+        .map_err(Failure::Said)?;
     let dry_run = || {
         let excluded = topics
             .keys()

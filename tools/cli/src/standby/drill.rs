@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use klamm_link::access::ClientAccess;
-use klamm_standby::{
+use klamm_mirror_decisions::{
     LinkJournal, drill_refusal, plan_after_drill, plan_log_ends, request_drill, request_drill_end,
 };
+use klamm_mirror_shell::access::ClientAccess;
 
 use super::failover::absent_partitions;
 use super::status::{link_journal, link_progress};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use klamm_client::Admin;
-use klamm_link::access::ClientAccess;
+use klamm_mirror_shell::access::ClientAccess;
 use klamm_protocol::Uuid;
 use klamm_protocol::standby::REWIND;
 use serde_json::json;

@@ -3,21 +3,22 @@
 
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
-use klamm_link::access::ClientAccess;
-use klamm_link::mirror::warnings::{INCOMPLETE_MIRROR, listed};
-use klamm_link::way_back::{ProbeOutcome, probe_way_back};
-use klamm_standby::{
+use klamm_mirror_decisions::{
     AbsentTopics, FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole,
     plan_after_drill, plan_failover, plan_log_ends, request_takeover, stored_role,
 };
+use klamm_mirror_shell::access::ClientAccess;
+use klamm_mirror_shell::copy::warnings::{INCOMPLETE_MIRROR, listed};
+use klamm_mirror_shell::findings::MissingKind;
+use klamm_mirror_shell::way_back::{ProbeOutcome, probe_way_back};
+use klamm_support::clock::unix_ms;
 use serde_json::json;
 
 use super::ends::{LogEnds, ends_table, failover_ends};
 use super::missing::take_missing;
 use super::status::{link_journal, link_progress, transition};
 use crate::timestamps::iso;
-use crate::{ExecuteArgs, Failure, Format, MissingKind, Report, Table};
+use crate::{ExecuteArgs, Failure, Format, Report, Table};
 
 /// The pause between two looks at the journal.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -480,7 +481,12 @@ pub async fn switch(
     if state.is_peer_klamm && state.phase == LinkPhase::Following && !is_one_way {
         refusals.extend(check_way_back(own).await.err().map(|failure| failure.in_words()));
     }
-    refusals.extend(findings.check(accepted).err().map(|failure| failure.in_words()));
+    refusals.extend(
+        findings
+            .check(accepted)
+            .err()
+            .map(|refusal| Failure::Said(refusal).in_words()),
+    );
     if !refusals.is_empty() {
         return Err(Failure::Said(refusals.join("\n")));
     }

@@ -1,12 +1,12 @@
 //! What a standby does not get from its primary. Only the link has the login there, so a switch goes by the link's warnings.
 
 use klamm_client::Admin;
-use klamm_link::mirror::security_entries::read_acls;
-use klamm_link::mirror::warnings::{hidden_groups, hidden_topics, listed};
-use klamm_standby::MirrorProgress;
+use klamm_mirror_decisions::MirrorProgress;
+use klamm_mirror_shell::copy::security_entries::read_acls;
+use klamm_mirror_shell::copy::warnings::{hidden_groups, hidden_topics, listed};
+use klamm_mirror_shell::findings::{Findings, MissingKind};
 
 use super::status::SILENT_SECONDS;
-use crate::{Findings, MissingKind};
 
 /// The kinds that a switch can accept.
 pub const KINDS: [MissingKind; 5] = [

@@ -1,6 +1,6 @@
 //! `klamm standby`, and the link that it creates ([docs/operate/standby.md](../../../../docs/operate/standby.md)).
 //!
-//! `create` stores the link's definition. A broker then runs the link with `klamm_link`.
+//! `create` stores the link's definition. A broker then runs the link with `klamm_mirror_shell`.
 //! `failover`, `drill` and `status` talk to it through its journal and its reports.
 
 mod create;
@@ -12,10 +12,11 @@ mod status;
 
 use std::time::Duration;
 
-use klamm_link::access::ClientAccess;
-use klamm_standby::LinkError;
+use klamm_mirror_decisions::LinkError;
+use klamm_mirror_shell::access::ClientAccess;
+use klamm_mirror_shell::findings::MissingKind;
 
-use crate::{ClusterArgs, ExecuteArgs, Failure, FormatArgs, MissingKind};
+use crate::{ClusterArgs, ExecuteArgs, Failure, FormatArgs};
 
 /// Arguments of `klamm standby`.
 #[derive(Debug, clap::Args)]

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
-use klamm_link::access::ClientAccess;
-use klamm_link::mirror::progress::ProgressReader;
-use klamm_link::mirror::warnings::listed;
-use klamm_standby::{
+use klamm_mirror_decisions::{
     CUT_SECONDS_MAX, LinkJournal, LinkPhase, LinkState, MirrorProgress, StoredRole, cluster_role, stored_role,
 };
+use klamm_mirror_shell::access::ClientAccess;
+use klamm_mirror_shell::copy::progress::ProgressReader;
+use klamm_mirror_shell::copy::warnings::listed;
+use klamm_support::clock::unix_ms;
 use serde_json::json;
 
 use crate::{Failure, Format, Report, Table};

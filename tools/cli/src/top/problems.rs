@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_client::web;
 use klamm_security::Secret;
+use klamm_support::web;
 use serde_json::{Value, json};
 
 use crate::unseen::Unseen;

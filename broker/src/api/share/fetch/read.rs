@@ -15,13 +15,13 @@ use klamm_storage::{
 use super::{Handler, ShareFetch, ShareFetchCall};
 use crate::IoQueueId;
 use crate::api::next::NextAction;
-use crate::budget::BackgroundTask;
+use crate::base::ids::Waiter;
+use crate::base::limits::SHARE_READ_BYTES_MAX;
+use crate::base::work_budget::BackgroundTask;
 use crate::config::{ShareReset, ShareRules};
-use crate::ids::Waiter;
 use crate::job::labels::{ReadLabels, ShareJob};
 use crate::job::share_batches::{RecordGaps, ShareBatches};
 use crate::job::{FoundOffset, Job, ReadFailure};
-use crate::limits::SHARE_READ_BYTES_MAX;
 use crate::share::{
     AcquireRequest, AcquiredRange, ReadPlan, RecordRead, ShareKey, SharedLog, WindowUnavailable,
 };

@@ -17,8 +17,8 @@ use super::super::interface::{GroupCall, GroupResponse, TopicCatalog, WaitingMem
 use super::super::partition::GroupPartition;
 use super::super::state::{Group, GroupMembers};
 use super::{ClassicGroup, ClassicGroupState, ClassicMember};
-use crate::limits::{PROTOCOLS_MAX, SMALL_GROUP_BYTES};
-use crate::random::{Random, random_uuid};
+use crate::base::limits::{PROTOCOLS_MAX, SMALL_GROUP_BYTES};
+use crate::base::random::{Random, random_uuid};
 
 /// From this version of JoinGroup on, a new member first gets an id and joins again with it (KIP-394).
 const FIRST_VERSION_WITH_REQUIRED_ID: i16 = 4;

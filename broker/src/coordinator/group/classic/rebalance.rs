@@ -18,7 +18,7 @@ use super::super::context::GroupContext;
 use super::super::records;
 use super::super::timers::GroupTimer;
 use super::{ClassicGroup, ClassicGroupState, ClassicMember, InitialDelay};
-use crate::limits::{ABSENT_BYTES_FREE, ABSENT_TIMES_JOINED};
+use crate::base::limits::{ABSENT_BYTES_FREE, ABSENT_TIMES_JOINED};
 
 /// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their
 /// SyncGroup races with the coordinator's timer.

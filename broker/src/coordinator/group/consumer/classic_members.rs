@@ -25,9 +25,8 @@ use super::super::timers::GroupTimer;
 use super::heartbeat::join_or_update;
 use super::migration::read;
 use super::{ClassicMemberFields, ConsumerGroup, ConsumerMember, TopicsView, by_topic};
-use crate::coordinator::encoding::encode;
-use crate::coordinator::encoding::take_version;
-use crate::random::Random;
+use crate::base::random::Random;
+use crate::coordinator::encoding::{encode, take_version};
 
 /// JoinGroup. The member gets its epoch as the generation, without waiting.
 ///

@@ -12,7 +12,7 @@ use super::super::state::Group;
 use super::assignor::Assignor;
 use super::reconcile::TopicIdPartition;
 use super::{ConsumerGroup, by_topic};
-use crate::limits::DESCRIBED_TOPICS_MAX;
+use crate::base::limits::DESCRIBED_TOPICS_MAX;
 
 /// The authorized operations that are reported without an authorizer.
 const ALL_OPERATIONS: i32 = super::super::administration::ALL_GROUP_OPERATIONS;

@@ -19,10 +19,10 @@ use super::{
     ClassicMemberFields, ConsumerGroup, ConsumerMember, CurrentAssignment, MemberProfile, Subscription,
     TopicNames, TopicsView, by_topic, records,
 };
+use crate::base::limits::{GROUP_PATTERNS_MAX, OMITTED_SUBSCRIPTION_BYTES_MAX, SUBSCRIBED_TOPICS_MAX};
+use crate::base::random::random_uuid;
 use crate::config::CONSUMER;
 use crate::job::pattern::{Pattern, TopicSearch};
-use crate::limits::{GROUP_PATTERNS_MAX, OMITTED_SUBSCRIPTION_BYTES_MAX, SUBSCRIBED_TOPICS_MAX};
-use crate::random::random_uuid;
 
 /// From this version on, members choose their own ids (KIP-1082).
 const FIRST_VERSION_WITH_OWN_IDS: i16 = 1;

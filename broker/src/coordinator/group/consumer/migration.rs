@@ -22,8 +22,8 @@ use super::super::timers::GroupTimer;
 use super::reconcile::{CurrentAssignment, TopicIdPartition};
 use super::records::GroupKind;
 use super::{ClassicMemberFields, ConsumerGroup, ConsumerMember, MemberProfile, Subscription, records};
+use crate::base::limits::SWITCHING_GROUP_BYTES;
 use crate::coordinator::encoding::take_version;
-use crate::limits::SWITCHING_GROUP_BYTES;
 
 /// The latest known version of the consumers' embedded protocol. Later ones begin alike.
 const LATEST_VERSION: i16 = 3;

@@ -9,8 +9,8 @@ use super::super::state::Group;
 use super::matching::{RegexJobState, ResolvedRegex};
 use super::topics::TopicChanges;
 use super::{ConsumerGroup, ConsumerMember, TopicNames, records};
+use crate::base::limits::SUBSCRIBED_TOPICS_MAX;
 use crate::job::pattern::{Matched, TopicSearch};
-use crate::limits::SUBSCRIBED_TOPICS_MAX;
 use crate::{Now, RequestId};
 
 /// The minimum interval between two matching jobs for one group, unless its members have dropped all expressions that

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use klamm_protocol::Str;
 
-use crate::limits::SMALL_GROUP_BYTES;
+use crate::base::limits::SMALL_GROUP_BYTES;
 use crate::state_memory::{StateCharge, StateMeter};
 
 /// Approximate memory of a name in [`TopicNames`] and in [`SubscribedTopicIndex`], apart from its text.

@@ -145,7 +145,7 @@ fn distribute(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     fn topic(number: u8) -> Uuid {
         Uuid([number; 16])

@@ -11,7 +11,7 @@ use super::super::partition::GroupPartition;
 use super::super::state::Group;
 use super::ShareGroup;
 use super::assignor::SIMPLE;
-use crate::limits::DESCRIBED_TOPICS_MAX;
+use crate::base::limits::DESCRIBED_TOPICS_MAX;
 
 impl GroupPartition {
     /// Describes one group of a ShareGroupDescribe.

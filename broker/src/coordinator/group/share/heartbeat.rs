@@ -21,8 +21,8 @@ use super::super::state::{Group, GroupMembers};
 use super::ShareGroup;
 use super::assignor::new_targets;
 use super::states::InitializedTopics;
+use crate::base::limits::MEMBER_IDS_BYTES_MAX;
 use crate::config::SHARE;
-use crate::limits::MEMBER_IDS_BYTES_MAX;
 
 /// Member ids are UUIDs as text.
 const MEMBER_ID_MAX: usize = 36;

@@ -285,7 +285,7 @@ impl<'a> ProcessLoads<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     fn below(random: &mut Random, end: usize) -> usize {
         (random.next() % end as u64) as usize

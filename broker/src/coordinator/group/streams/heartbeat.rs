@@ -21,12 +21,12 @@ use super::assignor::{TaskId, TaskRole, TaskRoles};
 use super::reconcile::{CurrentAssignment, ReconcileInput};
 use super::topology::{Topology, memory_bytes, validate_topology};
 use super::{MemberProfile, RefusedTopics, StateOffsets, StreamsGroup, StreamsMember, records};
+use crate::base::limits::{
+    STREAMS_OFFSETS_MAX, STREAMS_TAGS_MAX, STREAMS_TEXTS_BYTES_MAX, SUBTOPOLOGY_ID_BYTES_MAX,
+};
 use crate::config::STREAMS;
 use crate::coordinator::encoding::read_value;
 use crate::coordinator::outbox::CoordinatorRecord;
-use crate::limits::{
-    STREAMS_OFFSETS_MAX, STREAMS_TAGS_MAX, STREAMS_TEXTS_BYTES_MAX, SUBTOPOLOGY_ID_BYTES_MAX,
-};
 
 /// The changes that an accepted heartbeat makes.
 struct AcceptedHeartbeat {

@@ -18,7 +18,7 @@ use super::assignor::TaskRole;
 use super::reconcile::OwnedTasks;
 use super::records::by_subtopology;
 use super::{RefusedTopics, StreamsGroup, TopologyNotReady};
-use crate::limits::{STREAMS_CREATED_MAX, STREAMS_CREATED_PARTITIONS_MAX};
+use crate::base::limits::{STREAMS_CREATED_MAX, STREAMS_CREATED_PARTITIONS_MAX};
 
 /// Kafka's status codes for an application. The codes about its topics are in `topology`.
 const STALE_TOPOLOGY: i8 = 0;

@@ -11,8 +11,8 @@ use klamm_protocol::stored::streams_group::{
 use klamm_protocol::{ErrorCode, Str};
 
 use super::super::heartbeat::{HeartbeatError, invalid};
+use crate::base::limits::{STREAMS_TASKS_MAX, SUBTOPOLOGY_ID_BYTES_MAX, TOPOLOGY_NAMES_MAX};
 use crate::config::is_valid_name;
-use crate::limits::{STREAMS_TASKS_MAX, SUBTOPOLOGY_ID_BYTES_MAX, TOPOLOGY_NAMES_MAX};
 use crate::metadata::internal_topics::is_internal;
 
 /// Approximate memory of a subtopology or topic in a [`Topology`], apart from texts.

@@ -9,9 +9,9 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use super::for_each_seed;
 use super::world::{TestTopics, World};
 use crate::RequestId;
+use crate::base::random::Random;
 use crate::coordinator::group::consumer::{ConsumerGroup, TopicIdPartition};
 use crate::coordinator::group::{GroupCoordinatorConfig, GroupRequest, GroupResponse};
-use crate::random::Random;
 
 const STEPS: usize = 400;
 const CLIENTS: usize = 5;

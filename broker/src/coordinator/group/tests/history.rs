@@ -19,9 +19,9 @@ use klamm_protocol::{ErrorCode, Str};
 use super::for_each_seed;
 use super::world::World;
 use crate::RequestId;
+use crate::base::random::Random;
 use crate::coordinator::group::classic::ClassicGroupState;
 use crate::coordinator::group::{GroupCoordinatorConfig, GroupRequest, GroupResponse};
-use crate::random::Random;
 
 const STEPS: usize = 400;
 const PARTITIONS: usize = 3;

@@ -9,9 +9,9 @@ use super::for_each_seed;
 use super::streams::application;
 use super::world::World;
 use crate::RequestId;
+use crate::base::random::Random;
 use crate::coordinator::group::streams::StreamsGroup;
 use crate::coordinator::group::{GroupCoordinatorConfig, GroupRequest, GroupResponse};
-use crate::random::Random;
 
 const STEPS: usize = 400;
 const CLIENTS: usize = 5;

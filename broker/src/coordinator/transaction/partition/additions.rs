@@ -14,13 +14,13 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::{REWRITE_TIMES_ADDED, TransactionPartition, stored_bytes};
 use crate::Now;
-use crate::allowance::WriteAllowance;
+use crate::base::deadlines::Deadlines;
+use crate::base::write_pacing::WriteAllowance;
 use crate::coordinator::transaction::interface::{
     AddPartitionsEntry, PartitionsByTopic, TransactionCaller, TransactionReply, TransactionResponse,
     TransactionResponsePart, TxnPartitionsRequest, TxnPartitionsResult, added,
 };
 use crate::coordinator::transaction::state::EPOCH_BUMP;
-use crate::deadlines::Deadlines;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 
 /// The longest hold, whatever the settings say. It has to end before another broker's request times out.

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 use axum::Extension;
 use axum::extract::{Json, Query};
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
-use klamm_client::sync::lock;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{Str, Uuid};
+use klamm_support::clock::unix_ms;
+use klamm_support::sync::lock;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 //! with the tasks. Only the sum over all tasks has a meaning: the tasks of a worker share its record cache, so it adds all
 //! its counts to the first one.
 
-use klamm_client::account::{Reason, RecordAccount, RecordPosition};
-use klamm_client::clock::unix_ms;
+use klamm_monitoring::account::{Reason, RecordAccount, RecordPosition};
+use klamm_support::clock::unix_ms;
 
 use super::health::RecordCounts;
 use crate::engine::RecordErrorKind;

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::GroupMetadata;
-use klamm_client::memory::{MemoryPermit, SQL_RECORDS};
 use klamm_client::producer::{Delivery, ProducerRecord};
 use klamm_client::{Error, TopicIds, TransactionalProducer};
 use klamm_protocol::ids::TopicPartition;
+use klamm_support::clock::unix_ms;
+use klamm_support::memory::{MemoryPermit, SQL_RECORDS};
 use tokio::task::JoinHandle;
 
 use super::active_task::OffsetCommits;

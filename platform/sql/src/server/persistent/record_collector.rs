@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use klamm_client::account::RecordAccount;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::GroupMetadata;
 use klamm_client::producer::{Delivery, ProducerOptions, partition_of_key};
 use klamm_client::transactions::TransactionOptions;
 use klamm_client::{Admin, Cluster, Error, TopicIds, TransactionalProducer};
+use klamm_monitoring::account::RecordAccount;
 use klamm_protocol::Str;
+use klamm_support::clock::unix_ms;
 
 use super::active_task::OffsetCommits;
 use super::assignment::TaskId;

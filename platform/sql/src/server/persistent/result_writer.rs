@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use klamm_client::Cluster;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{Consumer, GroupMetadata};
+use klamm_support::clock::unix_ms;
 
 use super::accounts::TaskAccounts;
 use super::active_task::OffsetCommits;

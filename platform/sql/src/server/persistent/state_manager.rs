@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{Consumer, StartPosition};
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::ids::TopicPartition;
+use klamm_support::clock::unix_ms;
 
 use super::assignment::{TaskId, TaskReadiness, TaskRoles};
 use crate::server::error::ServerError;

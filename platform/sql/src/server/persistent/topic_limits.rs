@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use klamm_client::Error;
 use klamm_client::admin::{ConfigChange, ConfigEntry, ConfigSource};
-use klamm_client::clock::unix_ms;
 use klamm_protocol::{ErrorCode, Str};
+use klamm_support::clock::unix_ms;
 use tokio::time::sleep;
 
 use super::topic_configs::{TopicConfigs, value_of};

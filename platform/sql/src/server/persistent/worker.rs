@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumedRecord, Consumer, GroupOptions, StartPosition};
 use klamm_client::group::Membership;
-use klamm_client::memory::SQL_RECORDS;
 use klamm_client::{Admin, Cluster, ConnectionPool};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{CollectMap, Str};
+use klamm_support::clock::unix_ms;
+use klamm_support::memory::SQL_RECORDS;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use klamm_client::admin::TimeSpec;
-use klamm_client::clock::unix_ms;
 use klamm_client::consumer::{ConsumedRecord, Consumer};
 use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::record::{BatchHeader, Batches};
 use klamm_protocol::{ErrorCode, Str};
+use klamm_support::clock::unix_ms;
 
 use crate::engine::{GoneVersions, Topology};
 

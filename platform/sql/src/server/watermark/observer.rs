@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use klamm_client::clock::unix_ms;
 use klamm_client::{Admin, Cluster, ConnectionPool, Error};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_support::clock::unix_ms;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

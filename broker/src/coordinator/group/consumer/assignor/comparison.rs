@@ -10,7 +10,7 @@ use klamm_protocol::Str;
 use super::super::reconcile::TopicIdPartition;
 use super::Assignor;
 use super::tests::{Group, Someone};
-use crate::random::Random;
+use crate::base::random::Random;
 
 const GROUPS: u64 = 1_500;
 const STEPS: u64 = 7;

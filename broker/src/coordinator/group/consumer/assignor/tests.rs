@@ -7,7 +7,7 @@ use klamm_protocol::{Str, Uuid};
 
 use super::super::reconcile::TopicIdPartition;
 use super::{Assignor, GroupSpec, MemberSpec};
-use crate::random::Random;
+use crate::base::random::Random;
 
 thread_local! {
     /// How often the least loaded member of a subscription was looked up.

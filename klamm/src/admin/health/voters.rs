@@ -1,0 +1,104 @@
+//! Asks the active controller for the state of the voters, which no other node knows, and reports those that are missing.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use klamm_broker::control_plane::metrics::{MetricsSnapshot, VoterKnowledge};
+use klamm_broker::server::Observer;
+use klamm_client::Options;
+use klamm_client::admin::{VoterState, VoterStates, quorum_request};
+use klamm_client::connection::Connection;
+use tokio::time::{Instant, timeout};
+
+/// Other nodes wait two seconds for our health.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For this long, health and metrics repeat the latest states if the controller is slow.
+const KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// Asks through this node, which forwards the request. Clones share the latest response.
+#[derive(Clone)]
+pub struct VoterWatch {
+    observer: Observer,
+    options: Options,
+    latest: Arc<Mutex<Option<(Instant, VoterStates)>>>,
+}
+
+impl VoterWatch {
+    pub fn new(observer: Observer, options: Options) -> VoterWatch {
+        VoterWatch {
+            observer,
+            options,
+            latest: Arc::default(),
+        }
+    }
+
+    /// The states of this moment. With the response, this node has all metadata that the controller had.
+    pub async fn ask(&self) -> Option<VoterStates> {
+        let own = self.observer.standing().0.node_id;
+        if self
+            .observer
+            .image()
+            .voters
+            .iter()
+            .map(|voter| voter.node_id.0)
+            .eq([own])
+        {
+            return Some([(own, VoterState::Up)].into());
+        }
+        let Options {
+            dial,
+            bootstrap,
+            client_id,
+            ..
+        } = &self.options;
+        let request = async {
+            let connection = Connection::dial(&**dial, bootstrap, client_id.clone(), REQUEST_TIMEOUT).await?;
+            connection.call(&quorum_request(), REQUEST_TIMEOUT).await
+        };
+        let response = timeout(REQUEST_TIMEOUT, request).await.ok()?.ok()?;
+        VoterState::of_quorum(response.topics.first()?.partitions.first()?)
+    }
+
+    /// The states of this moment, or else recent ones.
+    pub async fn recent(&self) -> VoterKnowledge {
+        let asked = self.ask().await;
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(states) = asked {
+            *latest = Some((Instant::now(), states));
+        }
+        match &*latest {
+            Some((at, states)) if at.elapsed() < KEPT_FOR => VoterKnowledge::Seen(states.clone()),
+            _ => VoterKnowledge::NotSeen,
+        }
+    }
+}
+
+/// Passes each problem's name, description and advice to `report`.
+pub(crate) fn report_problems(
+    snapshot: &MetricsSnapshot,
+    report: &mut dyn FnMut(&'static str, String, &'static str),
+) {
+    match &snapshot.voters {
+        VoterKnowledge::Seen(voters) => {
+            for (id, state) in voters {
+                let what = match state {
+                    VoterState::Up => continue,
+                    VoterState::Behind => format!("The voter {id} is behind in the metadata log."),
+                    _ => format!("The voter {id} does not respond to the active controller."),
+                };
+                report(
+                    "KlammVoterGone",
+                    what,
+                    "The quorum survives fewer failures now. Start that node, or check its disk and network. If it is gone for good, run `klamm cluster remove-voter`.",
+                );
+            }
+        }
+        VoterKnowledge::NotSeen if snapshot.is_registered && snapshot.has_controller => report(
+            "KlammNoController",
+            "The active controller does not respond, so the state of the voters is unknown.".to_owned(),
+            "More than half of the controllers have to run and reach each other. Start those that are down, and check the network between them.",
+        ),
+        _ => {}
+    }
+}

@@ -1,0 +1,93 @@
+//! [`LinkDefinition`]: the value of the secret setting `klamm.standby.link`, in JSON.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use klamm_client::{Options, SecureDialer};
+use klamm_protocol::Str;
+use klamm_protocol::standby::CLIENT_ID;
+use serde::{Deserialize, Serialize};
+
+use crate::copy::security_entries::login_principal;
+
+/// A cluster that does not respond for this long counts as unreachable.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Both ends of a link.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LinkDefinition {
+    /// The cluster with this setting, as the other one reaches it.
+    pub own: ClusterEndpoint,
+    pub peer: ClusterEndpoint,
+    /// The topics that neither cluster copies: names, or prefixes with a `*`.
+    #[serde(default)]
+    pub excluded_topics: Vec<String>,
+}
+
+/// How the brokers of one cluster reach another.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ClusterEndpoint {
+    pub cluster_id: String,
+    pub bootstrap: String,
+    /// The settings of a Kafka client, for TLS and the login.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl LinkDefinition {
+    pub fn new(own: ClusterEndpoint, peer: ClusterEndpoint, excluded_topics: Vec<String>) -> LinkDefinition {
+        LinkDefinition {
+            own,
+            peer,
+            excluded_topics,
+        }
+    }
+
+    pub fn to_json(&self) -> String {
+        serde_json::json!(self).to_string()
+    }
+
+    /// The definition for the other cluster.
+    pub fn reversed(&self) -> LinkDefinition {
+        LinkDefinition {
+            own: self.peer.clone(),
+            peer: self.own.clone(),
+            excluded_topics: self.excluded_topics.clone(),
+        }
+    }
+}
+
+impl ClusterEndpoint {
+    pub fn new(cluster_id: String, bootstrap: String, settings: BTreeMap<String, String>) -> ClusterEndpoint {
+        ClusterEndpoint {
+            cluster_id,
+            bootstrap,
+            settings,
+        }
+    }
+
+    /// The options of a client. Reads the keys and certificates that the settings name.
+    pub fn options(&self) -> Result<Options, String> {
+        let dialer = SecureDialer::from_settings(&self.settings).map_err(|error| error.to_string())?;
+        Ok(link_options(Options {
+            bootstrap: self.bootstrap.clone(),
+            dial: Arc::new(dialer),
+            ..Options::default()
+        }))
+    }
+
+    /// The principal of the login, if it has a user's name.
+    pub fn principal(&self) -> Option<String> {
+        login_principal(&self.settings)
+    }
+}
+
+/// Gives a client the id and the timeouts of a link.
+pub fn link_options(options: Options) -> Options {
+    Options {
+        client_id: Str::from_static(CLIENT_ID),
+        request_timeout: TIMEOUT,
+        retry_timeout: TIMEOUT,
+        ..options
+    }
+}

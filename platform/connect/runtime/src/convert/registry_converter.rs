@@ -1,0 +1,374 @@
+//! Confluent's converters for Avro, JSON Schema and Protobuf, whose schemas are in a schema registry. Each schema is read
+//! or registered once; [`klamm_formats`] maps it and converts the values. Apicurio's converter for Avro is built on them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::{Codec, ConverterOptions, SchemaType};
+use klamm_support::sync::lock;
+
+use super::apicurio_api::{self, SchemaId};
+use super::registry::{PostRequest, Registry};
+use crate::ConnectError;
+use crate::data::{Data, Schema};
+use crate::http::escaped;
+use crate::settings::{Setting, Settings, Type};
+
+/// The own settings of `AvroConverter`.
+pub const AVRO: &[Setting] = &[Setting::new(
+    "enhanced.avro.schema.support",
+    Type::Boolean,
+    "false",
+    "Enums are always converted to text.",
+)
+.one_of(&["false"])];
+
+/// The own settings of `JsonSchemaConverter`.
+pub const JSON_SCHEMA: &[Setting] = &[Setting::new(
+    "decimal.format",
+    Type::Text,
+    "BASE64",
+    "Whether decimals are base64 or numbers.",
+)
+.one_of(&["BASE64", "NUMERIC"])];
+
+/// The own settings of `ProtobufConverter`.
+pub const PROTOBUF: &[Setting] = &[
+    Setting::new(
+        "optional.for.nullables",
+        Type::Boolean,
+        "true",
+        "Whether fields that may be null are optional. If not, null is read back as zero or empty.",
+    ),
+    Setting::new(
+        "wrapper.for.nullables",
+        Type::Boolean,
+        "false",
+        "Wrapper types are read, but not written.",
+    )
+    .one_of(&["false"]),
+    Setting::new(
+        "flatten.unions",
+        Type::Boolean,
+        "true",
+        "The members of a oneof are optional fields of their message.",
+    ),
+];
+
+/// How many schemas are cached, for reading and for writing.
+pub(super) const CACHED_SCHEMAS_MAX: usize = 1000;
+
+const KIND: &str = "application/vnd.schemaregistry.v1+json";
+
+/// How many schemas one may refer to, directly or not.
+const REFERENCES_MAX: usize = 1000;
+
+/// Converts either keys or values.
+#[derive(Debug)]
+pub struct RegistryConverter {
+    language: SchemaType,
+    options: ConverterOptions,
+    api: Api,
+    registry: tokio::sync::Mutex<Registry>,
+    read: Mutex<BTreeMap<SchemaRef, Arc<ReaderSchema>>>,
+    written: TopicSchemaCache<Arc<WriterSchema>>,
+}
+
+/// The requests that the registry understands.
+#[derive(Debug)]
+enum Api {
+    Confluent { suffix: &'static str, registers: bool },
+    Apicurio(apicurio_api::Api),
+}
+
+/// The id by which a record refers to its schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SchemaRef {
+    Confluent(SchemaKey),
+    Apicurio(SchemaId),
+}
+
+/// A cache of values by topic and written schema.
+#[derive(Debug)]
+pub(super) struct TopicSchemaCache<T>(Mutex<Vec<(String, Arc<Schema>, T)>>);
+
+impl<T> Default for TopicSchemaCache<T> {
+    fn default() -> TopicSchemaCache<T> {
+        TopicSchemaCache(Mutex::default())
+    }
+}
+
+impl<T: Clone> TopicSchemaCache<T> {
+    pub fn get(&self, topic: &str, schema: &Arc<Schema>) -> Option<T> {
+        let entries = lock(&self.0);
+        let found = entries
+            .iter()
+            .find(|(name, known, _)| name == topic && (Arc::ptr_eq(known, schema) || known == schema));
+        found.map(|(.., value)| value.clone())
+    }
+
+    /// Remembers a value, and returns it.
+    pub fn insert(&self, topic: &str, schema: &Arc<Schema>, value: T) -> T {
+        let mut entries = lock(&self.0);
+        if entries.len() >= CACHED_SCHEMAS_MAX {
+            entries.clear();
+        }
+        entries.push((topic.to_owned(), Arc::clone(schema), value.clone()));
+        value
+    }
+}
+
+#[derive(Debug)]
+struct ReaderSchema {
+    codec: Codec,
+    /// Connect's schemas for the records that values have had, by name: a file of Protobuf has several.
+    schemas: Mutex<BTreeMap<Option<String>, Arc<Schema>>>,
+}
+
+/// A registered schema.
+#[derive(Debug)]
+pub(super) struct WriterSchema {
+    pub id: i64,
+    codec: Codec,
+}
+
+impl WriterSchema {
+    /// Appends a value to the bytes that name its schema.
+    pub fn encode(&self, data: &Data, mut bytes: Vec<u8>) -> Result<Bytes, ConnectError> {
+        let encoded = self.codec.encode(&data.value, &mut bytes);
+        encoded.map_err(|fault| ConnectError::Record(fault.into()))?;
+        Ok(bytes.into())
+    }
+}
+
+impl RegistryConverter {
+    /// A converter for keys or values.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] for an invalid address.
+    pub fn new(
+        language: SchemaType,
+        settings: &Settings,
+        is_key: bool,
+    ) -> Result<RegistryConverter, ConnectError> {
+        let is_protobuf = language == SchemaType::Protobuf;
+        Ok(RegistryConverter {
+            language,
+            options: ConverterOptions {
+                flattens_one_ofs: is_protobuf && settings.flag("flatten.unions"),
+                declares_optionals: is_protobuf && settings.flag("optional.for.nullables"),
+                has_numeric_decimals: language == SchemaType::Json
+                    && settings.text("decimal.format").eq_ignore_ascii_case("NUMERIC"),
+            },
+            api: Api::Confluent {
+                suffix: if is_key { "key" } else { "value" },
+                registers: settings.flag("auto.register.schemas"),
+            },
+            registry: Registry::from_settings(settings)?.into(),
+            read: Mutex::default(),
+            written: TopicSchemaCache::default(),
+        })
+    }
+
+    /// A converter for Avro with an Apicurio Registry.
+    pub(super) fn of_apicurio(api: apicurio_api::Api, registry: Registry) -> RegistryConverter {
+        RegistryConverter {
+            language: SchemaType::Avro,
+            options: ConverterOptions::default(),
+            api: Api::Apicurio(api),
+            registry: registry.into(),
+            read: Mutex::default(),
+            written: TopicSchemaCache::default(),
+        }
+    }
+
+    /// Encodes a key or value for a topic; `None` for a tombstone.
+    ///
+    /// # Errors
+    /// [`ConnectError::Record`] if the schema language cannot represent it, or the registry refuses its schema;
+    /// [`ConnectError::Unavailable`] if the registry does not respond.
+    pub async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
+        let Some(written) = self.writer(topic, data).await? else {
+            return Ok(None);
+        };
+        let id = i32::try_from(written.id).map_err(|_| no_id())?;
+        written.encode(data, frame::prefix(id)).map(Some)
+    }
+
+    /// Decodes a key or value that names its schema itself.
+    ///
+    /// # Errors
+    /// As [`RegistryConverter::write`].
+    pub async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
+        self.read_with(bytes, None).await
+    }
+
+    /// Like `read`, for a record whose header may name the schema.
+    pub(crate) async fn read_with(
+        &self,
+        bytes: Option<&Bytes>,
+        header: Option<&[u8]>,
+    ) -> Result<Data, ConnectError> {
+        let Some(bytes) = bytes else {
+            return Ok(Data::default());
+        };
+        let (key, body) =
+            frame::split(bytes, header).ok_or_else(|| ConnectError::Record(frame::UNNAMED.to_owned()))?;
+        self.decode(SchemaRef::Confluent(key), &body).await
+    }
+
+    pub(super) async fn decode(&self, key: SchemaRef, body: &Bytes) -> Result<Data, ConnectError> {
+        let read = self.schema(key).await?;
+        let (own, value) = read
+            .codec
+            .decode(body)
+            .map_err(|fault| ConnectError::Record(fault.into()))?;
+        let mapping = read.codec.mapping();
+        let (name, mut schemas) = (&mapping.resolve(own).name, lock(&read.schemas));
+        if !schemas.contains_key(name) {
+            let tree = mapping.tree(own).map_err(|problem| unreadable(key, &problem))?;
+            schemas.insert(name.clone(), Arc::new(tree));
+        }
+        Ok(Data::new(Arc::clone(&schemas[name]), value))
+    }
+
+    async fn schema(&self, key: SchemaRef) -> Result<Arc<ReaderSchema>, ConnectError> {
+        if let Some(read) = lock(&self.read).get(&key) {
+            return Ok(Arc::clone(read));
+        }
+        let registry = &mut *self.registry.lock().await;
+        let response = match key {
+            SchemaRef::Confluent(id @ SchemaKey::Id(_)) => {
+                registry.request(&format!("/schemas/ids/{id}"), None).await?
+            }
+            SchemaRef::Confluent(guid) => registry.request(&format!("/schemas/guids/{guid}"), None).await?,
+            SchemaRef::Apicurio(id) => id.schema(registry).await?,
+        };
+        let (language, own) = (
+            response["schemaType"].as_str().unwrap_or("AVRO"),
+            self.language.name(),
+        );
+        if language != own {
+            return Err(unreadable(key, &format!("it is in {language}, and not in {own}")));
+        }
+        let references = self.references(registry, key, &response).await?;
+        let references: Vec<_> = references
+            .iter()
+            .map(|(name, text)| (name.as_str(), text.as_str()))
+            .collect();
+        let codec = Codec::parse(
+            self.language,
+            response["schema"].as_str().unwrap_or_default(),
+            &references,
+            self.options,
+        );
+        let read = Arc::new(ReaderSchema {
+            codec: codec.map_err(|problem| unreadable(key, &problem))?,
+            schemas: Mutex::default(),
+        });
+        let mut known = lock(&self.read);
+        if known.len() >= CACHED_SCHEMAS_MAX {
+            known.clear();
+        }
+        known.insert(key, Arc::clone(&read));
+        Ok(read)
+    }
+
+    /// The names and texts of all schemas that one refers to, each after those that it refers to itself.
+    async fn references(
+        &self,
+        registry: &mut Registry,
+        key: SchemaRef,
+        schema: &serde_json::Value,
+    ) -> Result<Vec<(String, String)>, ConnectError> {
+        let references = |schema: &serde_json::Value| {
+            schema["references"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default()
+                .into_iter()
+        };
+        let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
+        let mut found = Vec::new();
+        let mut seen = std::collections::BTreeSet::new();
+        let mut open = vec![(None, references(schema))];
+        while let Some((_, waiting)) = open.last_mut() {
+            let Some(reference) = waiting.next() else {
+                found.extend(open.pop().and_then(|(finished, _)| finished));
+                continue;
+            };
+            let name = text(&reference["name"]);
+            if !seen.insert(name.clone()) {
+                continue;
+            }
+            if seen.len() > REFERENCES_MAX {
+                return Err(unreadable(
+                    key,
+                    &format!("it refers to more than {REFERENCES_MAX} schemas"),
+                ));
+            }
+            let response = match &self.api {
+                Api::Confluent { .. } => {
+                    let (subject, version) = (escaped(&text(&reference["subject"])), &reference["version"]);
+                    let path = format!("/subjects/{subject}/versions/{version}?deleted=true");
+                    registry.request(&path, None).await?
+                }
+                Api::Apicurio(api) => api.referenced(registry, &reference).await?,
+            };
+            open.push((Some((name, text(&response["schema"]))), references(&response)));
+        }
+        Ok(found)
+    }
+
+    /// The schema for writing a value to a topic; `None` for a tombstone. Registers it first, or looks it up if the
+    /// converter may not register any.
+    pub(super) async fn writer(
+        &self,
+        topic: &str,
+        data: &Data,
+    ) -> Result<Option<Arc<WriterSchema>>, ConnectError> {
+        if data.value.is_null() {
+            return Ok(None);
+        }
+        let language = self.language.name();
+        let schemaless =
+            || ConnectError::Record(format!("a value without a schema has no form in {language}"));
+        let schema = data.schema.as_ref().ok_or_else(schemaless)?;
+        if let Some(written) = self.written.get(topic, schema) {
+            return Ok(Some(written));
+        }
+        let (codec, text) =
+            Codec::describe(self.language, schema, self.options).map_err(ConnectError::Record)?;
+        let registry = &mut *self.registry.lock().await;
+        let id = match &self.api {
+            Api::Confluent { suffix, registers } => {
+                let body = serde_json::json!({ "schema": text, "schemaType": language }).to_string();
+                let versions = if *registers { "/versions" } else { "" };
+                let path = format!("/subjects/{}{versions}", escaped(&format!("{topic}-{suffix}")));
+                let response = registry
+                    .request(&path, Some(PostRequest::new(KIND, body)))
+                    .await?;
+                response["id"].as_i64().ok_or_else(no_id)?
+            }
+            Api::Apicurio(api) => api.id_of(registry, topic, &text).await?,
+        };
+        Ok(Some(self.written.insert(
+            topic,
+            schema,
+            Arc::new(WriterSchema { id, codec }),
+        )))
+    }
+}
+
+fn no_id() -> ConnectError {
+    ConnectError::Refused("the schema registry gives no id".to_owned())
+}
+
+fn unreadable(key: SchemaRef, problem: &str) -> ConnectError {
+    ConnectError::Record(match key {
+        SchemaRef::Confluent(key) => format!("schema {key}: {problem}"),
+        SchemaRef::Apicurio(SchemaId(_, id)) => format!("schema {id}: {problem}"),
+    })
+}

@@ -1,0 +1,130 @@
+//! [`SliceBudget`]: bounds the decoded values that a sink holds during one write.
+//!
+//! A task converts its records in *slices*, and writes each before it converts the next. For a sink with repeatable
+//! batches, each slice is announced as a batch of its own. The free memory thus decides only where a new batch ends. An
+//! announced batch is repeated whole, or not at all.
+
+use klamm_client::consumer::ConsumedRecord;
+use klamm_protocol::Str;
+use klamm_support::memory;
+use klamm_support::memory::{CONNECT_VALUES, MemoryPermit, SETTING};
+
+use super::left_out::LeftOutRecords;
+use crate::ConnectError;
+use crate::connector::Batch;
+use crate::data::{Data, Record, Schema};
+
+/// A converted record without its values: its entries in two lists, and the schema of a plain key.
+const RECORD_BYTES: usize = 2 * size_of::<Record>() + size_of::<Schema>();
+
+/// The records of one write.
+pub struct ConvertedSlice<'a> {
+    /// Each beside its source.
+    pub records: Vec<(&'a ConsumedRecord, Record)>,
+    /// The records of later slices. No commit may pass them.
+    pub remaining: &'a [ConsumedRecord],
+    pub left_out: LeftOutRecords<'a>,
+    pub memory: MemoryPermit,
+}
+
+/// The memory of one slice, which is released on drop.
+pub struct SliceBudget {
+    permit: MemoryPermit,
+    used_bytes: usize,
+    bytes_max: usize,
+    /// The announced batch that the slice repeats.
+    repeated: Option<Batch>,
+}
+
+impl SliceBudget {
+    /// Takes this task's share of the pool. Without a memory limit, a slice has any size.
+    pub fn new(repeated: Option<Batch>) -> SliceBudget {
+        let permit = CONNECT_VALUES.take_share();
+        let bytes_max = match (memory::limit_bytes(), &repeated) {
+            (None, _) => usize::MAX,
+            (Some(_), None) => permit.bytes(),
+            // This is more than any new slice gets under the same limit: half of the pool, and its last record.
+            (Some(_), Some(_)) => CONNECT_VALUES.capacity() + memory::value_bytes_max(),
+        };
+        SliceBudget {
+            permit,
+            used_bytes: 0,
+            bytes_max,
+            repeated,
+        }
+    }
+
+    /// How many records fit if their values take no memory.
+    pub fn records_max(&self) -> usize {
+        self.bytes_max.div_ceil(RECORD_BYTES)
+    }
+
+    /// Whether the slice may leave records to another one. A repeated batch may not.
+    pub fn may_end_early(&self) -> bool {
+        self.repeated.is_none()
+    }
+
+    /// Whether the next record belongs to another slice.
+    pub fn is_full(&self) -> bool {
+        self.may_end_early() && self.used_bytes >= self.bytes_max
+    }
+
+    /// Counts a converted record whose key and value take `value_bytes`.
+    ///
+    /// # Errors
+    /// If a repeated batch does not fit.
+    pub fn add_record(&mut self, record: &Record, value_bytes: usize) -> Result<(), ConnectError> {
+        self.used_bytes += RECORD_BYTES + record.headers.len() * size_of::<(Str, Data)>() + value_bytes;
+        let Some(batch) = self
+            .repeated
+            .as_ref()
+            .filter(|_| self.used_bytes > self.permit.bytes())
+        else {
+            return Ok(());
+        };
+        let name = || {
+            format!(
+                "the batch {}-{} at offsets {:?}",
+                batch.topic, batch.partition, batch.offsets
+            )
+        };
+        if self.used_bytes > self.bytes_max {
+            return Err(ConnectError::Refused(format!(
+                "{} takes more than {} MiB once it is decoded. It may be stored already, so it is not split. Raise \
+                 {SETTING} or the container's memory limit. Or stop the connector and set its offsets to their present \
+                 values, which may store the batch twice",
+                name(),
+                self.bytes_max >> 20
+            )));
+        }
+        // After a crash, all tasks repeat their batches at once, and the bound is for all of them together.
+        self.permit.resize(self.used_bytes);
+        if CONNECT_VALUES.used_bytes() > self.bytes_max {
+            return Err(ConnectError::Unavailable(format!(
+                "{} cannot be repeated while other sinks hold the pool connect/values, which follows {SETTING}",
+                name()
+            )));
+        }
+        memory::check_value_pressure(self.used_bytes)
+            .map_err(|error| ConnectError::Unavailable(format!("{} cannot be repeated now: {error}", name())))
+    }
+
+    /// Returns the unused part of the share. The permit counts the rest during the write.
+    pub fn into_permit(mut self) -> MemoryPermit {
+        self.permit.resize(self.used_bytes);
+        self.permit
+    }
+}
+
+/// The error for a record whose meter has stopped at `charged_bytes`. The record is valid, so `errors.tolerance` must not
+/// leave it out.
+pub fn memory_error(record: &ConsumedRecord, charged_bytes: usize, reason: &str) -> ConnectError {
+    let message = format!(
+        "record {}-{} at offset {}: {reason}",
+        record.topic, record.partition, record.offset
+    );
+    match charged_bytes > memory::value_bytes_max() {
+        true => ConnectError::Refused(message),
+        false => ConnectError::Unavailable(message),
+    }
+}

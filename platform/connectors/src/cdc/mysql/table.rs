@@ -1,0 +1,393 @@
+//! Converts the rows of MySQL and MariaDB to a table's records. Pure.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use klamm_connect_runtime::ConnectError;
+use klamm_connect_runtime::data::{Data, Kind, Record, Schema, Value};
+use klamm_connect_runtime::invalid_text::{ESCAPE, ReplacementCounter, escaped, escaped_non_ascii, replaced};
+use klamm_protocol::Str;
+
+use super::byte_reader::ParseResult;
+use super::definition::{Column, TableDefinition, Type};
+use super::event::BinlogCoordinates;
+use super::options::{MySqlOptions, originals};
+use super::rows::{Cell, TextDecoder, selected, selected_key};
+use super::types::{Conversion, MappingModes};
+use crate::cdc::envelope::{ChangeMetadata, EnvelopeBuilder};
+use crate::cdc::masks::{Mask, MaskedColumn};
+use crate::cdc::options::ColumnInfo;
+use crate::cdc::snapshot::SelectedColumn;
+use crate::jdbc::TableId;
+use crate::mysql::quoted;
+use crate::mysql::zone::utc_time;
+
+/// Gives the value of a column, by its index.
+pub type Cells<'a> = &'a dyn Fn(usize) -> ParseResult<Cell>;
+
+/// Where `source` has the names of database and table.
+pub const NAME_AT: (usize, usize) = (5, 9);
+
+/// The origin of a change.
+#[derive(Clone, Debug, Default)]
+pub struct SourceInfo {
+    /// `None` for a change; otherwise the kind of snapshot.
+    pub snapshot: Option<&'static str>,
+    /// When it was committed, and the current time, in microseconds since 1970.
+    pub committed_us: i64,
+    pub now_us: i64,
+    pub server_id: u32,
+    pub gtid: Option<Str>,
+    /// The position of its event, and its index among the rows with that position.
+    pub at: BinlogCoordinates,
+    pub row: u64,
+    pub thread: Option<u32>,
+    pub query: Option<Str>,
+}
+
+impl SourceInfo {
+    /// The value of `source`, for a table or, without its name, for a database.
+    pub fn stamp(&self, options: &MySqlOptions, (database, table): &(Str, Str)) -> ChangeMetadata {
+        let text = |text: &Option<Str>| text.clone().map_or(Value::Null, Value::String);
+        let source = vec![
+            Value::String(Str::from_static(env!("CARGO_PKG_VERSION"))),
+            Value::String(Str::from_static(options.connector)),
+            Value::String(options.prefix.clone()),
+            Value::Int(self.committed_us.div_euclid(1000)),
+            Value::String(Str::from_static(self.snapshot.unwrap_or("false"))),
+            Value::String(database.clone()),
+            Value::Null,
+            Value::Int(self.committed_us),
+            Value::Int(self.committed_us.saturating_mul(1000)),
+            if table.is_empty() {
+                Value::Null
+            } else {
+                Value::String(table.clone())
+            },
+            Value::Int(self.server_id.into()),
+            text(&self.gtid),
+            Value::String(self.at.file.clone()),
+            Value::Int(self.at.pos as i64),
+            Value::Int(self.row as i64),
+            self.thread
+                .map_or(Value::Null, |thread| Value::Int(thread.into())),
+            text(&self.query),
+        ];
+        ChangeMetadata {
+            source: Value::Struct(source),
+            now_us: self.now_us,
+        }
+    }
+}
+
+/// The names of database and table, as records share them.
+pub fn shared(name: &TableId) -> (Str, Str) {
+    (name.schema.as_str().into(), name.name.as_str().into())
+}
+
+/// A column as a field of keys or of values.
+struct ColumnField {
+    /// The column's index.
+    at: usize,
+    schema: Arc<Schema>,
+    reading: Conversion,
+    mask: Option<Mask>,
+    /// Whether the column is in the key. Its field in values then has the same text.
+    is_key: bool,
+}
+
+/// A table, with its precomputed schemas.
+pub struct CapturedTable {
+    pub name: TableId,
+    pub names: (Str, Str),
+    pub columns: Vec<Column>,
+    /// One for each column.
+    pub decoders: Vec<TextDecoder>,
+    /// The columns of the table's own key, whatever key its records have.
+    pub identity: Vec<usize>,
+    pub envelope: EnvelopeBuilder,
+    key: Vec<ColumnField>,
+    row: Vec<ColumnField>,
+    key_is_unique_index: bool,
+    modes: MappingModes,
+    has_keys_in_values: bool,
+    replacements: Arc<ReplacementCounter>,
+    overflow_warning: Arc<OnceLock<String>>,
+}
+
+impl CapturedTable {
+    /// # Errors
+    /// [`ConnectError::Config`] if the table cannot be captured.
+    pub fn new(
+        options: &MySqlOptions,
+        name: &TableId,
+        definition: &TableDefinition,
+    ) -> Result<CapturedTable, ConnectError> {
+        let (plain, columns) = (name.plain(), &definition.columns);
+        if definition.versioned {
+            return Err(ConnectError::Config(format!(
+                "the table {plain} has system versioning, so the log shows its deletions as updates and its history as \
+                 rows. Leave it out with table.exclude.list"
+            )));
+        }
+        let (identity, is_primary) = definition.identity();
+        let declared = columns.iter().enumerate().map(|(at, column)| ColumnInfo {
+            name: &column.name,
+            key: identity
+                .iter()
+                .position(|key| *key == at)
+                .map_or(0, |binlog| binlog + 1),
+            key_is_unique_index: !is_primary,
+            key_is_partial: false,
+            is_generated: column.generated,
+        });
+        // A migration's copy gets all rows of its original, and the table that it leaves behind keeps them.
+        let original = originals(name, &["_gho", "_new", "_del", "_old"])
+            .find(|original| options.reveals(original, name, definition));
+        let ruling = original.as_ref().unwrap_or(name);
+        let roles = options
+            .common
+            .roles(&ruling.schema, &ruling.name, &declared.collect::<Vec<_>>());
+        let (mut key, mut row) = (Vec::new(), Vec::new());
+        for (at, (column, role)) in columns.iter().zip(&roles).enumerate() {
+            let (schema, reading) = options.modes.field(column, options.is_boolean(name, column));
+            if role.key > 0 {
+                key.push(ColumnField {
+                    at,
+                    schema: Arc::clone(&schema),
+                    reading,
+                    mask: None,
+                    is_key: true,
+                });
+            }
+            if role.is_excluded {
+                if role.key > 0 {
+                    tracing::warn!(
+                        "table {plain}: column {} is left out of values, but not of keys",
+                        column.name
+                    );
+                }
+                continue;
+            }
+            let target = MaskedColumn {
+                name: &column.name,
+                length: length(column),
+                is_key: role.key > 0,
+                is_truncatable: column.kind.is_string()
+                    || (schema.kind == Kind::String && reading == Conversion::Same),
+            };
+            let masked = role
+                .mask
+                .as_ref()
+                .and_then(|mask| mask.schema(&schema, &plain, &target));
+            let mask = role.mask.clone().filter(|_| masked.is_some());
+            row.push(ColumnField {
+                at,
+                schema: masked.unwrap_or(schema),
+                reading,
+                mask,
+                is_key: role.key > 0,
+            });
+        }
+        key.sort_by_key(|part| roles[part.at].key);
+        let fields = |parts: &[ColumnField]| {
+            parts
+                .iter()
+                .map(|part| (columns[part.at].name.clone(), Arc::clone(&part.schema)))
+                .collect()
+        };
+        let decoder = |(at, column)| TextDecoder::new(column, identity.contains(&at) || roles[at].key > 0);
+        let decoders = columns.iter().enumerate().map(decoder).collect();
+        let source = Arc::clone(&options.source);
+        Ok(CapturedTable {
+            envelope: EnvelopeBuilder::new(
+                &options.common.naming,
+                (&name.schema, &name.name),
+                source,
+                fields(&key),
+                fields(&row),
+            )?,
+            name: name.clone(),
+            names: shared(name),
+            columns: columns.clone(),
+            decoders,
+            identity,
+            key_is_unique_index: key.iter().any(|part| roles[part.at].key_is_unique_index),
+            key,
+            row,
+            modes: options.modes,
+            has_keys_in_values: options.has_keys_in_values,
+            replacements: Arc::clone(&options.replacements),
+            overflow_warning: Arc::clone(&options.overflow_warning),
+        })
+    }
+
+    /// The indexes of the columns that records have.
+    pub fn used(&self) -> impl Iterator<Item = usize> {
+        self.key.iter().chain(&self.row).map(|part| part.at)
+    }
+
+    /// Whether every record has a key.
+    pub fn has_keys(&self) -> bool {
+        self.envelope.has_keys(self.key_is_unique_index)
+    }
+
+    /// The names of the columns in the keys of records.
+    pub fn key_names(&self) -> Vec<&str> {
+        self.key.iter().map(|part| &*self.columns[part.at].name).collect()
+    }
+
+    /// The schemas of the fields in the keys of records.
+    pub fn key_schemas(&self) -> Vec<&Schema> {
+        self.key.iter().map(|part| &*part.schema).collect()
+    }
+
+    /// The names of the columns in the values of records.
+    pub fn value_names(&self) -> impl Iterator<Item = &str> {
+        self.row.iter().map(|part| &*self.columns[part.at].name)
+    }
+
+    /// Whether the schema of values has a default for a column.
+    pub fn has_schema_default(&self, at: usize) -> bool {
+        self.row
+            .iter()
+            .any(|part| part.at == at && part.schema.default.is_some())
+    }
+
+    /// Whether the server may compute a value while a query reads it, which it does in the session's time zone.
+    pub fn has_generated_columns(&self) -> bool {
+        self.used().any(|at| self.columns[at].generated)
+    }
+
+    /// The columns for a query, which runs in the local zone if it `is_local`. Those that no record has are not read.
+    pub fn column_list(&self, is_local: bool) -> String {
+        let mut list = vec!["NULL".to_owned(); self.columns.len()];
+        for at in self.used().chain(self.identity.iter().copied()) {
+            let is_key = self.identity.contains(&at) || self.key.iter().any(|part| part.at == at);
+            list[at] = match is_key || self.has_keys_in_values {
+                _ if is_local && self.columns[at].kind == Type::Timestamp => {
+                    utc_time(&quoted(&self.columns[at].name))
+                }
+                true => selected_key(&self.columns[at]),
+                false => selected(&self.columns[at]),
+            };
+        }
+        list.join(",")
+    }
+
+    /// The columns of [`CapturedTable::column_list`].
+    pub fn selected(&self) -> Vec<SelectedColumn> {
+        let required = self.row.iter().filter(|part| !part.schema.optional);
+        let needed = self.key.iter().chain(required).map(|part| part.at);
+        SelectedColumn::all(self.columns.iter().map(|column| &*column.name), needed)
+    }
+
+    /// The value of a column in the result of a query.
+    pub fn queried(&self, values: &[Option<Bytes>], at: usize) -> ParseResult<Cell> {
+        match values.get(at).cloned().flatten() {
+            Some(bytes) => Cell::of_query(bytes, &self.columns[at], self.decoders[at]),
+            None => Ok(Cell::NULL),
+        }
+    }
+
+    /// Returns a row's unique identity. It is the same for a row from the binlog and from a query.
+    pub fn identify(&self, cells: Cells<'_>) -> String {
+        self.identity
+            .iter()
+            .map(|at| format!("{:?}", cells(*at)))
+            .collect()
+    }
+
+    /// A row from a snapshot, or a new one.
+    ///
+    /// # Errors
+    /// [`ConnectError::Record`] for a value that does not fit its schema.
+    pub fn record(
+        &self,
+        op: &'static str,
+        cells: Cells<'_>,
+        stamp: ChangeMetadata,
+    ) -> Result<Record, ConnectError> {
+        Ok(self
+            .envelope
+            .record(self.key(cells)?, op, Value::Null, self.row(cells)?, stamp))
+    }
+
+    pub fn key(&self, cells: Cells<'_>) -> Result<Data, ConnectError> {
+        let (mut values, mut inexact) = (Vec::with_capacity(self.key.len()), Vec::new());
+        for part in &self.key {
+            let (cell, column) = (cells(part.at), &self.columns[part.at]);
+            if let Ok(cell) = &cell {
+                let value = self.modes.inexact(cell, part.reading, column);
+                inexact.extend(value.map(|value| (&*column.name, value)));
+            }
+            values.push(self.value(part, cell)?);
+        }
+        Ok(self.envelope.key(values, self.key_is_unique_index, &inexact))
+    }
+
+    pub fn row(&self, cells: Cells<'_>) -> Result<Value, ConnectError> {
+        let mut values = Vec::with_capacity(self.row.len());
+        for part in &self.row {
+            let cell = cells(part.at);
+            if matches!(
+                cell,
+                Ok(Cell::InvalidUtf8(_) | Cell::InvalidText(..) | Cell::Replaced(_))
+            ) {
+                let (table, column) = (self.name.plain(), &self.columns[part.at].name);
+                self.replacements.add(format!("the column {column} of {table}"));
+            }
+            values.push(self.envelope.or_null(self.value(part, cell), &part.schema)?);
+        }
+        Ok(Value::Struct(values))
+    }
+
+    fn value(&self, part: &ColumnField, cell: ParseResult<Cell>) -> Result<Value, ConnectError> {
+        let column = &self.columns[part.at];
+        if cell.as_ref().is_ok_and(|cell| self.modes.wraps_unasked(cell)) {
+            self.overflow_warning.get_or_init(|| {
+                format!(
+                    "in the column {} of {}, numbers from 2^63 on have become negative, as in Debezium; adding 2^64 \
+                     restores them. bigint.unsigned.handling.mode=precise keeps them, and long accepts this",
+                    column.name,
+                    self.name.plain()
+                )
+            });
+        }
+        let value = cell.and_then(|cell| match cell {
+            Cell::InvalidUtf8(bytes) => Ok(Value::String(
+                replaced(&bytes, part.is_key || self.has_keys_in_values).into(),
+            )),
+            Cell::InvalidText(_, bytes) if part.is_key || self.has_keys_in_values => {
+                Ok(Value::String(escaped_non_ascii(&bytes).into()))
+            }
+            Cell::InvalidText(text, _) | Cell::Replaced(text) if !part.is_key => {
+                Ok(Value::String(text.into()))
+            }
+            // Valid text must not take the key of invalid text.
+            Cell::Plain(Value::String(text)) if part.is_key && text.contains(ESCAPE) => {
+                Ok(Value::String(escaped(text.as_bytes()).into()))
+            }
+            cell => self.modes.value(cell, part.reading, column),
+        });
+        let value = value.map_err(|error| {
+            ConnectError::Record(format!(
+                "table {}, column {}: {error}",
+                self.name.plain(),
+                column.name
+            ))
+        })?;
+        Ok(match &part.mask {
+            Some(mask) => mask.apply(value, length(column)),
+            None => value,
+        })
+    }
+}
+
+/// The maximum number of characters of a column's values, if its type says so.
+fn length(column: &Column) -> Option<usize> {
+    column
+        .length
+        .filter(|_| column.kind.is_string())
+        .map(|length| length as usize)
+}
