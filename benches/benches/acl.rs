@@ -33,7 +33,7 @@ fn rules() -> AclRules {
 fn decisions(criterion: &mut Criterion) {
     let rules = rules();
     let (principals, host) = ([Arc::from("User:user-500")], IpAddr::from([10, 0, 0, 7]));
-    let ask = |topic| rules.ask(&principals, host, Operation::Read, ResourceType::Topic, topic);
+    let ask = |topic| rules.authorize(&principals, host, Operation::Read, ResourceType::Topic, topic);
     for (name, topic, is_allowed) in [
         ("allowed by name", "team-500.topic-42", true),
         ("allowed by prefix", "team-500.app-7.orders", true),

@@ -71,14 +71,14 @@ impl Addresses {
 
     /// Notes the result of a request to a controller at this address.
     pub fn on_reply(&mut self, image: &MetadataImage, to: Peer, reply: &PeerReply) {
-        if let Ok(PeerResponse::FollowMetadata(response)) = &reply.answer {
+        if let Ok(PeerResponse::FollowMetadata(response)) = &reply.response {
             self.on_leader(
                 BrokerId(response.leader_id),
                 &response.leader_host,
                 response.leader_port,
             );
         }
-        let has_failed = match &reply.answer {
+        let has_failed = match &reply.response {
             // Another node may listen at an outdated address of the settings.
             Ok(response) => is_from_another(response) && stored(image, to.id).as_ref() != Some(&to),
             Err(_) => true,

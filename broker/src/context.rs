@@ -112,7 +112,7 @@ pub(crate) enum Notification {
     /// The transaction coordinator's response: the partitions of a Produce that are not in its transaction.
     TransactionVerified(RequestId, Result<BTreeMap<Str, BTreeSet<i32>>, ErrorCode>),
     /// An internal topic is needed and does not exist.
-    TopicWanted(&'static str),
+    InternalTopicNeeded(&'static str),
     /// This topic is needed for dead letters.
     TopicNeeded(Box<NewTopic>),
     /// A group has regular expressions and needs the topics that match them.
@@ -134,7 +134,7 @@ pub(crate) enum Notification {
     /// A full log directory has space for them again.
     DirHasSpace(IoQueueId),
     /// The checkpoints of a directory have to be written before a log can be created there.
-    CheckpointWanted(IoQueueId),
+    CheckpointNeeded(IoQueueId),
 }
 
 /// The part of the control plane's context that the shards copy.
@@ -351,7 +351,7 @@ impl Context {
         self.io_queues.entry(io_queue).or_default()
     }
 
-    /// Takes back the emptied list of an [`Effect::Lane`].
+    /// Takes back the emptied list of an [`Effect::IoQueue`].
     pub fn reuse(&mut self, io_queue: IoQueueId, emptied: Vec<IoJob>) {
         if self.io_queue(io_queue).is_empty() && emptied.capacity() <= REUSED_ITEMS_MAX {
             *self.io_queue(io_queue) = emptied;
@@ -478,7 +478,7 @@ impl Context {
     pub fn drain(&mut self, effects: &mut Vec<Effect>) {
         for (io_queue, jobs) in &mut self.io_queues {
             if !jobs.is_empty() {
-                effects.push(Effect::Lane(*io_queue, std::mem::take(jobs)));
+                effects.push(Effect::IoQueue(*io_queue, std::mem::take(jobs)));
             }
         }
         effects.append(&mut self.effects);

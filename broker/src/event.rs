@@ -23,11 +23,11 @@ pub enum Event {
     /// A client sent a request.
     Request(RequestId, Inbound),
     /// For a shard: a message from a connection's [`Splitter`](crate::connection::Splitter).
-    Visit(ShardMessage),
+    ToShard(ShardMessage),
     /// For the control plane: events from shards.
     Referred(ControlEvents),
     /// An I/O queue has completed some of its jobs.
-    Lane(IoQueueId, Vec<IoCompletion>),
+    IoQueue(IoQueueId, Vec<IoCompletion>),
     /// A job has ended.
     Job(JobDone),
     /// The result of an [`Effect::Send`].
@@ -47,7 +47,7 @@ impl Event {
     /// to a controller's listener.
     pub fn is_for_quorum(&self) -> bool {
         match self {
-            Event::Lane(io_queue, _) => *io_queue == IoQueueId::METADATA,
+            Event::IoQueue(io_queue, _) => *io_queue == IoQueueId::METADATA,
             Event::Reply(reply) => reply.channel.is_of_quorum(),
             Event::ToQuorum(_) => true,
             _ => false,
@@ -60,7 +60,7 @@ impl Event {
     #[inline]
     pub fn shard(&self, sharding: Sharding) -> Option<ShardId> {
         match self {
-            Event::Lane(io_queue, dones) if *io_queue != IoQueueId::METADATA => {
+            Event::IoQueue(io_queue, dones) if *io_queue != IoQueueId::METADATA => {
                 Some(sharding.of(dones.first()?.key()))
             }
             Event::Job(done) => done.request()?.shard(),
@@ -100,9 +100,9 @@ pub enum FromQuorum {
 /// What the driver has to do.
 pub enum Effect {
     /// Send this response.
-    Answer(RequestId, Outbound),
+    Response(RequestId, Outbound),
     /// This request has no response (acks=0). The next request may begin.
-    NoAnswer(RequestId),
+    NoResponse(RequestId),
     /// Give a shard's reply to the [`Splitter`](crate::connection::Splitter) of the request's connection. If that is
     /// gone, give the shard [`Event::Disconnected`]: the request may have overtaken the first one.
     Part(RequestId, ShardId, PartReply),
@@ -115,14 +115,14 @@ pub enum Effect {
     /// Close this connection.
     Close(ConnectionId, CloseReason),
     /// Run these jobs on an I/O queue, in order.
-    Lane(IoQueueId, Vec<IoJob>),
+    IoQueue(IoQueueId, Vec<IoJob>),
     /// Run this on a thread that may block, and return its result as [`Event::Job`].
     Job(Job),
     /// Send a request to another broker, and return its result as [`Event::Reply`].
     Send(Box<PeerCall>),
     /// Deliver this event from control plane to quorum or back, after those that were passed before it. Only the
     /// broker's own requests to the controller and [`ToQuorum::Resign`] may overtake those of clients. A shard passes
-    /// events to the control plane; there, an [`Event::Lane`] has to be handled before any later completion of the same
+    /// events to the control plane; there, an [`Event::IoQueue`] has to be handled before any later completion of the same
     /// thread.
     Pass(Box<Event>),
     /// Log at these levels from now on.

@@ -27,7 +27,7 @@ pub trait RoutingDriver {
     fn sharding(&self) -> Sharding;
 
     /// Gives a shard `first` and then all of `later`, and adds their results to `effects`. Queues the
-    /// [`Effect::Lane`]s before the shard takes another event or is lent.
+    /// [`Effect::IoQueue`]s before the shard takes another event or is lent.
     fn call_shard(
         &mut self,
         shard: ShardId,
@@ -37,7 +37,7 @@ pub trait RoutingDriver {
     );
 
     /// Gives the control plane an event, and adds the results to `effects`, except the [`Effect::Pass`]es, which are
-    /// for the quorum. Queues those and the [`Effect::Lane`]s. Then returns each borrowed shard, and calls
+    /// for the quorum. Queues those and the [`Effect::IoQueue`]s. Then returns each borrowed shard, and calls
     /// [`EventQueue::tick_if_due`] for it.
     fn call_control_plane(&mut self, event: Event, effects: &mut Vec<Effect>, queue: &mut EventQueue);
 
@@ -115,13 +115,13 @@ impl EventRouter {
                 self.queue.push_for_control_plane(event);
             }
             // If the operating system has refused a thread, one writer reports for several shards.
-            Event::Lane(io_queue, mut dones) => {
+            Event::IoQueue(io_queue, mut dones) => {
                 while let Some(shard) = dones.first().map(|done| sharding.of(done.key())) {
                     let others = dones
                         .extract_if(.., |done| sharding.of(done.key()) != shard)
                         .collect();
                     let own = std::mem::replace(&mut dones, others);
-                    self.queue.push_for_shard(shard, Event::Lane(io_queue, own));
+                    self.queue.push_for_shard(shard, Event::IoQueue(io_queue, own));
                 }
             }
             event => match event.shard(sharding) {
@@ -153,13 +153,14 @@ impl EventRouter {
     pub fn call_next(&mut self, driver: &mut impl RoutingDriver) -> bool {
         debug_assert!(self.effects.is_empty(), "effects are routed before the next call");
         while let (Some(step), Some(connection)) = (self.split.first(), self.connection) {
-            let SplitterStep::Visit(shard, _) = *step else {
+            let SplitterStep::ToShard(shard, _) = *step else {
                 take_step(self.split.remove(0), connection, &mut self.queue, driver);
                 continue;
             };
-            let is_own = |step: &mut SplitterStep| matches!(step, SplitterStep::Visit(to, _) if *to == shard);
+            let is_own =
+                |step: &mut SplitterStep| matches!(step, SplitterStep::ToShard(to, _) if *to == shard);
             let mut messages = self.split.extract_if(.., is_own).map(|step| match step {
-                SplitterStep::Visit(_, message) => Event::Visit(message),
+                SplitterStep::ToShard(_, message) => Event::ToShard(message),
                 _ => unreachable!("only messages are extracted"),
             });
             let first = messages.next().expect("the first step is a message");
@@ -227,11 +228,11 @@ fn take_step(
 ) {
     let id = |sequence| RequestId { connection, sequence };
     match step {
-        SplitterStep::Visit(shard, message) => queue.push_for_shard(shard, Event::Visit(message)),
-        SplitterStep::Answer(sequence, Some(response)) => {
-            driver.execute(Effect::Answer(id(sequence), response))
+        SplitterStep::ToShard(shard, message) => queue.push_for_shard(shard, Event::ToShard(message)),
+        SplitterStep::Response(sequence, Some(response)) => {
+            driver.execute(Effect::Response(id(sequence), response))
         }
-        SplitterStep::Answer(sequence, None) => driver.execute(Effect::NoAnswer(id(sequence))),
+        SplitterStep::Response(sequence, None) => driver.execute(Effect::NoResponse(id(sequence))),
         SplitterStep::Written(sequence) => {
             driver.execute(Effect::Reached(id(sequence), ProduceStage::Written))
         }

@@ -50,7 +50,7 @@ pub struct LoginContext<'a> {
 #[derive(Debug)]
 pub enum LoginStep {
     /// Send this and read the next frame.
-    Answer(LoginReply),
+    Response(LoginReply),
     /// Send this. The client is logged in.
     In(LoginReply, Box<Renewal>),
     /// The login failed. The response, if there is one, and the end of the connection are delayed if the client tried
@@ -98,14 +98,14 @@ impl LoginFailure {
 #[derive(Clone, Debug)]
 pub enum LoginReply {
     /// An encoded response.
-    Answer(Box<Outbound>),
+    Response(Box<Outbound>),
     /// Bare bytes, for clients of SaslHandshake 0.
     Token(Vec<u8>),
 }
 
 impl LoginReply {
     fn to(inbound: &Inbound, response: impl Into<Response>) -> LoginReply {
-        LoginReply::Answer(Box::new(Outbound {
+        LoginReply::Response(Box::new(Outbound {
             version: inbound.header.api_version,
             correlation_id: inbound.header.correlation_id,
             response: response.into(),
@@ -115,7 +115,7 @@ impl LoginReply {
     /// The bytes with their length. Empty if the response cannot be encoded.
     pub fn to_bytes(&self) -> Vec<Bytes> {
         match self {
-            LoginReply::Answer(outbound) => codec::encode(outbound).unwrap_or_default(),
+            LoginReply::Response(outbound) => codec::encode(outbound).unwrap_or_default(),
             LoginReply::Token(token) => {
                 let length = i32::try_from(token.len()).unwrap_or(0);
                 vec![length.to_be_bytes().to_vec().into(), token.clone().into()]
@@ -186,11 +186,11 @@ impl Login {
                     LoginState::Begun
                 };
                 self.introduction = is_good.then(|| request.clone());
-                LoginStep::Answer(LoginReply::to(inbound, response))
+                LoginStep::Response(LoginReply::to(inbound, response))
             }
             (LoginState::Begun, Request::UnsupportedApiVersions) => {
                 self.state = LoginState::Begun;
-                LoginStep::Answer(LoginReply::to(inbound, api_versions::unsupported()))
+                LoginStep::Response(LoginReply::to(inbound, api_versions::unsupported()))
             }
             (LoginState::Begun | LoginState::Introduced, Request::SaslHandshake(request)) => {
                 let offered = handshake(ErrorCode::NONE, &self.rules.mechanisms);
@@ -201,7 +201,7 @@ impl Login {
                             WRAPPED_SINCE.. => LoginState::Wrapped(exchange),
                             _ => LoginState::Bare(exchange),
                         };
-                        LoginStep::Answer(LoginReply::to(inbound, offered))
+                        LoginStep::Response(LoginReply::to(inbound, offered))
                     }
                     None => LoginStep::Out {
                         reply: Some(LoginReply::to(
@@ -216,7 +216,7 @@ impl Login {
                 match step(&mut exchange, &request.auth_bytes, context, self.rules.max_ms) {
                     Ok(AuthProgress::Continue(token)) => {
                         self.state = LoginState::Wrapped(exchange);
-                        LoginStep::Answer(LoginReply::to(inbound, authenticated(token, 0)))
+                        LoginStep::Response(LoginReply::to(inbound, authenticated(token, 0)))
                     }
                     Ok(AuthProgress::In(token, renewal)) => {
                         let response = authenticated(token, renewal.lifetime_ms);
@@ -260,7 +260,7 @@ impl Login {
         match step(&mut exchange, token, context, self.rules.max_ms) {
             Ok(AuthProgress::Continue(token)) => {
                 self.state = LoginState::Bare(exchange);
-                LoginStep::Answer(LoginReply::Token(token))
+                LoginStep::Response(LoginReply::Token(token))
             }
             Ok(AuthProgress::In(token, renewal)) => LoginStep::In(LoginReply::Token(token), renewal),
             // Bare tokens have no way to report an error.
@@ -383,7 +383,7 @@ pub enum RenewalStep {
     /// Handle it as usual.
     Pass,
     /// Send this response.
-    Answer(Box<Response>),
+    Response(Box<Response>),
     /// Close the connection, after this response if there is one.
     End(Option<Box<Response>>, LoginFailure),
 }
@@ -391,7 +391,7 @@ pub enum RenewalStep {
 impl Renewal {
     /// Checks a request before it is handled.
     pub fn take(&mut self, inbound: &Inbound, rules: &LoginRules, context: &LoginContext<'_>) -> RenewalStep {
-        let reply = |response: Response| RenewalStep::Answer(Box::new(response));
+        let reply = |response: Response| RenewalStep::Response(Box::new(response));
         let wrong_state = || reply(handshake(ErrorCode::ILLEGAL_SASL_STATE, &[]).into());
         if let Some(exchange) = self.exchange.take() {
             return match (exchange, &inbound.request) {
@@ -437,7 +437,7 @@ impl Renewal {
         match step(&mut exchange, token, context, self.max_ms) {
             Ok(AuthProgress::Continue(token)) => {
                 self.exchange = Some(Some(exchange));
-                RenewalStep::Answer(reply(authenticated(token, 0)))
+                RenewalStep::Response(reply(authenticated(token, 0)))
             }
             Ok(AuthProgress::In(_, renewed)) if renewed.identity.principal() != self.identity.principal() => {
                 let failure = LoginFailure::Refused {
@@ -464,7 +464,7 @@ impl Renewal {
             }
             Ok(AuthProgress::In(token, renewed)) => {
                 *self = *renewed;
-                RenewalStep::Answer(reply(authenticated(token, self.lifetime_ms)))
+                RenewalStep::Response(reply(authenticated(token, self.lifetime_ms)))
             }
             Err((client_message, failure)) => end(client_message, failure),
         }

@@ -283,7 +283,7 @@ fn is_broker(config: &BrokerConfig, image: &MetadataImage, sender: &ConnectionIn
         let (who, from) = (sender.identity.principals(), sender.peer.ip());
         let rules = &image.security.acls;
         authorizer.is_super(&sender.identity)
-            || authorizer.allows(&rules.ask(
+            || authorizer.allows(&rules.authorize(
                 who,
                 from,
                 Operation::ClusterAction,

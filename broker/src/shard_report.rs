@@ -90,7 +90,7 @@ impl TransactionStart {
 /// A change in a shard that the control plane's `replica` module has to handle.
 pub(crate) enum ReplicaEvent {
     /// Requests wait for these logs, which are not open.
-    Wanted(Vec<LogKey>),
+    LogsNeeded(Vec<LogKey>),
     /// A partition for which the control plane waits has advanced, or has deleted records.
     Advanced(LogKey),
     /// The ISR of a partition should change.

@@ -103,7 +103,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if it asks too soon.
-    pub fn ask(&mut self, cx: &Context, reporter: &Reporter<'_>) -> Result<RequestedMetrics, ErrorCode> {
+    pub fn call(&mut self, cx: &Context, reporter: &Reporter<'_>) -> Result<RequestedMetrics, ErrorCode> {
         let now_ms = cx.now.elapsed_ms;
         let client = self.client(cx, reporter);
         if !client.is_due(now_ms) && !client.may_request {
@@ -154,7 +154,7 @@ impl Telemetry {
     }
 
     /// A client got the error that its compression is unknown: it may ask for the known ones at once.
-    pub fn let_ask(&mut self, connection: ConnectionId) {
+    pub fn allow_request(&mut self, connection: ConnectionId) {
         if let Some(client) = self.clients.get_mut(&connection) {
             client.may_request = true;
         }

@@ -20,7 +20,7 @@ use klamm_protocol::{Message, Uuid, Versions};
 /// A Kafka request, with its response type.
 pub trait Call: Message {
     /// The response.
-    type Answer: Message;
+    type Response: Message;
     /// Kafka's number of the API.
     const KEY: i16;
     /// Kafka's name of the API.
@@ -35,7 +35,7 @@ pub trait Call: Message {
 }
 
 impl Call for add_partitions_to_txn::AddPartitionsToTxnRequest {
-    type Answer = add_partitions_to_txn::AddPartitionsToTxnResponse;
+    type Response = add_partitions_to_txn::AddPartitionsToTxnResponse;
     const KEY: i16 = 24;
     const NAME: &'static str = "AddPartitionsToTxn";
     const VERSIONS: Versions = Versions { min: 0, max: 5 };
@@ -50,7 +50,7 @@ impl Call for add_partitions_to_txn::AddPartitionsToTxnRequest {
 }
 
 impl Call for fetch::FetchRequest {
-    type Answer = fetch::FetchResponse;
+    type Response = fetch::FetchResponse;
     const KEY: i16 = 1;
     const NAME: &'static str = "Fetch";
     const VERSIONS: Versions = Versions { min: 4, max: 12 };
@@ -65,7 +65,7 @@ impl Call for fetch::FetchRequest {
 }
 
 impl Call for offset_commit::OffsetCommitRequest {
-    type Answer = offset_commit::OffsetCommitResponse;
+    type Response = offset_commit::OffsetCommitResponse;
     const KEY: i16 = 8;
     const NAME: &'static str = "OffsetCommit";
     const VERSIONS: Versions = Versions { min: 2, max: 9 };
@@ -76,7 +76,7 @@ impl Call for offset_commit::OffsetCommitRequest {
 }
 
 impl Call for txn_offset_commit::TxnOffsetCommitRequest {
-    type Answer = txn_offset_commit::TxnOffsetCommitResponse;
+    type Response = txn_offset_commit::TxnOffsetCommitResponse;
     const KEY: i16 = 28;
     const NAME: &'static str = "TxnOffsetCommit";
     const VERSIONS: Versions = Versions { min: 3, max: 5 };
@@ -99,7 +99,7 @@ fn with_topic_ids(by_name: Versions, mut ids: impl ExactSizeIterator<Item = Uuid
 }
 
 impl Call for broker_heartbeat::BrokerHeartbeatRequest {
-    type Answer = broker_heartbeat::BrokerHeartbeatResponse;
+    type Response = broker_heartbeat::BrokerHeartbeatResponse;
     const KEY: i16 = 63;
     const NAME: &'static str = "BrokerHeartbeat";
     const VERSIONS: Versions = Versions { min: 1, max: 2 };
@@ -116,7 +116,7 @@ impl Call for broker_heartbeat::BrokerHeartbeatRequest {
 macro_rules! calls {
     ($($key:literal $name:literal $min:literal..=$max:literal $module:ident $request:ident $response:ident;)*) => {
         $(impl Call for $module::$request {
-            type Answer = $module::$response;
+            type Response = $module::$response;
             const KEY: i16 = $key;
             const NAME: &'static str = $name;
             const VERSIONS: Versions = Versions { min: $min, max: $max };
@@ -217,7 +217,7 @@ mod tests {
         let api = klamm_protocol::messages::api(C::KEY).unwrap();
         assert_eq!(api.name, C::NAME);
         assert_eq!(api.request.body.name, C::SCHEMA.body.name);
-        assert_eq!(api.response.body.name, C::Answer::SCHEMA.body.name);
+        assert_eq!(api.response.body.name, C::Response::SCHEMA.body.name);
         assert_eq!(C::SCHEMA.versions.intersection(C::VERSIONS), C::VERSIONS);
     }
 

@@ -182,7 +182,7 @@ impl Cluster {
                 allow_auto_topic_creation: create,
                 ..Default::default()
             };
-            let response = self.ask_any(&request).await?;
+            let response = self.call_any(&request).await?;
             let mut metadata = self.inner.metadata.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::make_mut(&mut metadata).learn(response, topics.is_none());
             Ok(Arc::clone(&metadata))
@@ -194,7 +194,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no broker accepts a connection; [`Error::Connection`] if a connection failed.
-    pub async fn ask_any<C: Call>(&self, request: &C) -> Result<C::Answer, Error> {
+    pub async fn call_any<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
         let mut search = BrokerSearch::new(self.metadata(), lock(&self.inner.silent).clone());
         loop {
             let (address, connection) = self.connect_to_next(C::KEY, &mut search).await?;
@@ -244,21 +244,21 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::NoBroker`] if the metadata does not have it, [`Error::Connection`].
-    pub async fn ask<C: Call>(&self, broker: i32, request: &C) -> Result<C::Answer, Error> {
-        self.ask_within(broker, request, self.options().request_timeout)
+    pub async fn call<C: Call>(&self, broker: i32, request: &C) -> Result<C::Response, Error> {
+        self.call_within(broker, request, self.options().request_timeout)
             .await
     }
 
     /// Sends a request to one broker, with `within` as the request timeout.
     ///
     /// # Errors
-    /// Those of [`Cluster::ask`].
-    pub async fn ask_within<C: Call>(
+    /// Those of [`Cluster::call`].
+    pub async fn call_within<C: Call>(
         &self,
         broker: i32,
         request: &C,
         within: Duration,
-    ) -> Result<C::Answer, Error> {
+    ) -> Result<C::Response, Error> {
         let connected = self.connect_to(C::KEY, broker).await;
         let (address, connection) = connected.map_err(|error| self.handle_failure(broker, error))?;
         let response = connection.call(request, within).await;
@@ -268,11 +268,11 @@ impl Cluster {
     }
 
     /// Sends a few requests to one broker at once. They share a connection, so the broker handles them in their order.
-    pub(crate) async fn ask_pipelined<C: Call>(
+    pub(crate) async fn call_pipelined<C: Call>(
         &self,
         broker: i32,
         requests: &[C],
-    ) -> Result<Vec<C::Answer>, Error> {
+    ) -> Result<Vec<C::Response>, Error> {
         let connected = self.connect_to(C::KEY, broker).await;
         let (address, connection) = connected.map_err(|error| self.handle_failure(broker, error))?;
         let within = self.options().request_timeout;
@@ -327,7 +327,7 @@ impl Cluster {
     /// The version of this API that the client has negotiated with a broker.
     ///
     /// # Errors
-    /// Those of [`Cluster::ask`].
+    /// Those of [`Cluster::call`].
     pub(crate) async fn negotiated_version<C: Call>(&self, broker: i32) -> Result<i16, Error> {
         let (address, connection) = self.connect_to(C::KEY, broker).await?;
         let served = connection.served();
@@ -340,7 +340,7 @@ impl Cluster {
     /// The leader of a partition. Refreshes the metadata if it is unknown.
     ///
     /// # Errors
-    /// [`Error::NoTopic`], [`Error::NoPartition`], [`Error::NoLeader`], and those of `Cluster::ask`.
+    /// [`Error::NoTopic`], [`Error::NoPartition`], [`Error::NoLeader`], and those of `Cluster::call`.
     pub async fn leader(&self, topic: &Str, partition: i32) -> Result<i32, Error> {
         if let Some(leader) = self.metadata().leader(topic, partition) {
             return Ok(leader);
@@ -363,7 +363,7 @@ impl Cluster {
     /// The broker that coordinates a group.
     ///
     /// # Errors
-    /// [`Error::Refused`], which can be retried while there is no coordinator yet, and those of `Cluster::ask`.
+    /// [`Error::Refused`], which can be retried while there is no coordinator yet, and those of `Cluster::call`.
     pub async fn coordinator(&self, group: &Str) -> Result<i32, Error> {
         self.find_coordinator(0, group, "group").await
     }
@@ -384,7 +384,7 @@ impl Cluster {
                 key_type,
                 ..Default::default()
             };
-            let response = self.ask_any(&request).await?;
+            let response = self.call_any(&request).await?;
             let what = || format!("the coordinator of {kind} {key}");
             Error::check(what, response.error_code, response.error_message.as_ref())?;
             if !self.metadata().brokers.contains_key(&response.node_id) {
@@ -397,10 +397,10 @@ impl Cluster {
     /// Sends a request to the coordinator of a group.
     ///
     /// # Errors
-    /// Those of [`Cluster::coordinator`] and [`Cluster::ask`].
-    pub async fn ask_coordinator<C: Call>(&self, group: &Str, request: &C) -> Result<C::Answer, Error> {
+    /// Those of [`Cluster::coordinator`] and [`Cluster::call`].
+    pub async fn call_coordinator<C: Call>(&self, group: &Str, request: &C) -> Result<C::Response, Error> {
         let coordinator = self.coordinator(group).await?;
-        self.ask(coordinator, request).await
+        self.call(coordinator, request).await
     }
 
     /// Retries `attempt` with a growing backoff while its error is retriable.
@@ -478,7 +478,7 @@ impl Cluster {
     }
 }
 
-/// The progress of [`Cluster::ask_any`] through the known brokers, and then the bootstrap addresses.
+/// The progress of [`Cluster::call_any`] through the known brokers, and then the bootstrap addresses.
 struct BrokerSearch {
     metadata: Arc<Metadata>,
     /// A copy, so that the order of the addresses stays the same during the search.

@@ -185,7 +185,7 @@ impl KeyGenerations {
     /// Reads the history of a cluster; `None` if it has none.
     ///
     /// # Errors
-    /// [`Error::Refused`] without the right to read [`GENERATIONS_TOPIC`]; those of `Cluster::ask`.
+    /// [`Error::Refused`] without the right to read [`GENERATIONS_TOPIC`]; those of `Cluster::call`.
     pub async fn read(cluster: &Cluster) -> Result<Option<KeyGenerations>, Error> {
         let wanted = [((GENERATIONS_TOPIC, 0), TimeSpec::Latest)].into();
         let ends = match Admin::new(cluster.clone()).offsets(&wanted).await {
@@ -218,7 +218,7 @@ async fn fetch_history(cluster: &Cluster, offset: i64) -> Result<Option<KeyGener
     let topic = GENERATIONS_TOPIC;
     cluster.refresh(Some(std::slice::from_ref(&topic)), false).await?;
     let leader = cluster.leader(&topic, 0).await?;
-    let response = cluster.ask(leader, &request).await?;
+    let response = cluster.call(leader, &request).await?;
     let what = || format!("reading {topic}");
     Error::check(what, response.error_code, None)?;
     for data in response.responses.into_iter().flat_map(|found| found.partitions) {

@@ -116,7 +116,7 @@ pub async fn record_times(
 async fn run_search(cluster: &Cluster, leader: i32, search: &mut TimeSearch) -> Result<(), Error> {
     while let Some(request) = search.next_fetch() {
         let began = Instant::now();
-        let response = cluster.ask(leader, &request).await?;
+        let response = cluster.call(leader, &request).await?;
         let out_of_range = search.on_fetched(response, began.elapsed());
         if !out_of_range.is_empty() {
             search.on_log_starts(&log_starts(cluster, leader, out_of_range).await?);
@@ -148,7 +148,7 @@ async fn log_starts(
         ..Default::default()
     };
     let mut starts = BTreeMap::new();
-    for topic in cluster.ask(leader, &request).await?.topics {
+    for topic in cluster.call(leader, &request).await?.topics {
         for partition in topic.partitions.iter().filter(|one| one.error_code.is_none()) {
             starts.insert((topic.name.clone(), partition.partition_index), partition.offset);
         }

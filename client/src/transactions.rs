@@ -85,7 +85,7 @@ impl TransactionalProducer {
     /// write.
     ///
     /// # Errors
-    /// [`Error::Refused`], for instance INVALID_TRANSACTION_TIMEOUT; those of `Cluster::ask`.
+    /// [`Error::Refused`], for instance INVALID_TRANSACTION_TIMEOUT; those of `Cluster::call`.
     pub async fn start(
         cluster: Cluster,
         producing: ProducerOptions,
@@ -116,7 +116,7 @@ impl TransactionalProducer {
     /// [`TransactionalProducer::commit`] does too.
     ///
     /// # Errors
-    /// Those of [`Producer::send`] and `Cluster::ask`. The transaction can only be aborted then.
+    /// Those of [`Producer::send`] and `Cluster::call`. The transaction can only be aborted then.
     pub async fn send(&mut self, mut record: ProducerRecord) -> Result<Delivery, Error> {
         if !self.adds_partitions_implicitly {
             let partition = self.producer.partition(&record).await?;
@@ -220,7 +220,7 @@ impl TransactionalProducer {
                 group_id: group_metadata.group.clone(),
             };
             let what = || format!("adding group {} to a transaction", group_metadata.group);
-            self.ask(&request, |response| Error::check(what, response.error_code, None))
+            self.call(&request, |response| Error::check(what, response.error_code, None))
                 .await?;
             self.groups.insert(group_metadata.group.clone());
         }
@@ -228,7 +228,7 @@ impl TransactionalProducer {
         let ask = || async {
             let response = self
                 .cluster
-                .ask_coordinator(&group_metadata.group, &request)
+                .call_coordinator(&group_metadata.group, &request)
                 .await?;
             let mut refused = Vec::new();
             for topic in response.topics {
@@ -274,7 +274,7 @@ impl TransactionalProducer {
     ///
     /// # Errors
     /// [`Error::Refused`]; [`Error::is_fenced`] is true if another producer has taken over the id; those of
-    /// `Cluster::ask`.
+    /// `Cluster::call`.
     pub async fn abort(&mut self) -> Result<(), Error> {
         if !self.begun {
             return Ok(());
@@ -301,7 +301,7 @@ impl TransactionalProducer {
         };
         let what = || format!("beginning as transactional id {}", self.options.id);
         let response = self
-            .ask(&request, |response| Error::check(what, response.error_code, None))
+            .call(&request, |response| Error::check(what, response.error_code, None))
             .await?;
         let coordinator = self.cluster.transaction_coordinator(&self.options.id).await?;
         self.adds_partitions_implicitly = self
@@ -337,7 +337,7 @@ impl TransactionalProducer {
             format!("{verb} a transaction of {}", self.options.id)
         };
         let response = self
-            .ask(&request, |response| Error::check(what, response.error_code, None))
+            .call(&request, |response| Error::check(what, response.error_code, None))
             .await?;
         Ok((response.producer_id >= 0).then_some(ProducerIdAndEpoch {
             id: response.producer_id,
@@ -357,7 +357,7 @@ impl TransactionalProducer {
             ..Default::default()
         };
         let what = || format!("adding {topic}-{partition} to a transaction");
-        self.ask(&request, |response| {
+        self.call(&request, |response| {
             let topics = response.results_by_topic_v3_and_below.iter();
             let mut results = topics.flat_map(|topic| &topic.results_by_partition);
             results.try_for_each(|result| Error::check(what, result.partition_error_code, None))
@@ -367,14 +367,14 @@ impl TransactionalProducer {
     }
 
     /// Sends a request to the transaction coordinator, and retries it until it succeeds or fails permanently.
-    async fn ask<C: Call>(
+    async fn call<C: Call>(
         &self,
         request: &C,
-        check: impl Fn(&C::Answer) -> Result<(), Error>,
-    ) -> Result<C::Answer, Error> {
+        check: impl Fn(&C::Response) -> Result<(), Error>,
+    ) -> Result<C::Response, Error> {
         let ask = || async {
             let coordinator = self.cluster.transaction_coordinator(&self.options.id).await?;
-            let response = self.cluster.ask(coordinator, request).await?;
+            let response = self.cluster.call(coordinator, request).await?;
             check(&response)?;
             Ok(response)
         };

@@ -37,7 +37,7 @@ pub enum LogContent {
     /// The entries are no longer in the leader's memory: fetch a snapshot.
     Snapshot,
     /// This voter does not lead.
-    AskLeader,
+    NotLeader,
 }
 
 /// The metadata of a broker that is not a member of the quorum.
@@ -131,7 +131,7 @@ impl MetadataFollower {
     }
 
     /// Takes the response to [`PeerRequest::Log`].
-    pub fn on_log_answer(&mut self, response: LogFetchResponse) {
+    pub fn on_log_response(&mut self, response: LogFetchResponse) {
         if self.failure.is_some() || response.term < self.term {
             return;
         }
@@ -140,7 +140,7 @@ impl MetadataFollower {
         self.term = response.term;
         (self.is_in_flight, self.wait) = (false, 0);
         match response.content {
-            LogContent::AskLeader => {
+            LogContent::NotLeader => {
                 if is_news {
                     self.leader = response.leader;
                 } else {
@@ -165,7 +165,7 @@ impl MetadataFollower {
     }
 
     /// Takes the response to [`PeerRequest::Snapshot`].
-    pub fn take_piece(&mut self, chunk: &SnapshotChunk) {
+    pub fn add_snapshot_chunk(&mut self, chunk: &SnapshotChunk) {
         let Some(download) = &mut self.download else {
             return;
         };

@@ -235,7 +235,7 @@ impl Broker {
     /// Whether a replica's log directory has space for records. If the directory is not known (`None`), all directories
     /// must have space.
     #[inline]
-    pub fn has_room(&self, directory: Option<Uuid>) -> bool {
+    pub fn has_capacity(&self, directory: Option<Uuid>) -> bool {
         match directory {
             Some(directory) => !self.full_directory_ids.contains(&directory),
             None => self.full_directory_ids.is_empty(),

@@ -223,13 +223,13 @@ impl MetadataNode {
     }
 
     /// Returns a chunk of a snapshot; `requester` is the requesting node's Raft id, or 0 if it does not vote.
-    pub fn give_piece(&mut self, requester: u64, request: SnapshotChunkRequest) -> SnapshotChunk {
-        self.state_machine.give_piece(requester, request)
+    pub fn snapshot_chunk(&mut self, requester: u64, request: SnapshotChunkRequest) -> SnapshotChunk {
+        self.state_machine.snapshot_chunk(requester, request)
     }
 
     /// Handles the response to [`PeerRequest::Snapshot`](crate::PeerRequest::Snapshot).
-    pub fn take_piece(&mut self, chunk: &SnapshotChunk) {
-        self.state_machine.take_piece(chunk);
+    pub fn add_snapshot_chunk(&mut self, chunk: &SnapshotChunk) {
+        self.state_machine.add_snapshot_chunk(chunk);
         self.write();
     }
 
@@ -311,7 +311,7 @@ impl MetadataNode {
     }
 
     /// Handles the completion of a job for [`METADATA_LOG`].
-    pub fn on_lane_done(&mut self, done: IoCompletion) {
+    pub fn on_io_done(&mut self, done: IoCompletion) {
         if let Some(saved) = done.saved() {
             self.on_saved(saved);
         } else if let Some(missing) = done.missing_file() {
@@ -381,7 +381,7 @@ impl MetadataNode {
         MetadataOutput {
             jobs: std::mem::take(&mut self.jobs),
             published: self.state_machine.take_published(),
-            answers: self.state_machine.take_responses(),
+            responses: self.state_machine.take_responses(),
             messages: self.state_machine.take_messages(),
             question: self.state_machine.question(),
             failure: self.state_machine.take_failure(),

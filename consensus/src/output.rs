@@ -18,7 +18,7 @@ pub struct MetadataOutput {
     /// Images in the order they were committed.
     pub published: Vec<PublishedImage>,
     /// Responses by the token of their request, in the order of the decisions.
-    pub answers: Vec<(u64, ControllerResponse)>,
+    pub responses: Vec<(u64, ControllerResponse)>,
     /// Messages for [`MetadataNode::receive`](crate::MetadataNode::receive) of other voters. They may be lost.
     pub messages: Vec<QuorumMessages>,
     /// A request to another node. The response may be lost.
@@ -31,16 +31,16 @@ pub struct MetadataOutput {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     /// Fetches the committed entries after an index. [`MetadataNode::entries_after`] makes the response, and
-    /// [`MetadataFollower::on_log_answer`] handles it.
+    /// [`MetadataFollower::on_log_response`] handles it.
     ///
     /// [`MetadataNode::entries_after`]: crate::MetadataNode::entries_after
-    /// [`MetadataFollower::on_log_answer`]: crate::MetadataFollower::on_log_answer
+    /// [`MetadataFollower::on_log_response`]: crate::MetadataFollower::on_log_answer
     Log {
         /// The index.
         after: u64,
     },
-    /// Fetches a chunk of a snapshot. [`MetadataNode::give_piece`](crate::MetadataNode::give_piece) makes the response,
-    /// and `take_piece` handles it.
+    /// Fetches a chunk of a snapshot. [`MetadataNode::snapshot_chunk`](crate::MetadataNode::give_piece) makes the response,
+    /// and `add_snapshot_chunk` handles it.
     Snapshot(SnapshotChunkRequest),
     /// A request to join the quorum: a [`ControllerRequest::JoinQuorum`](crate::ControllerRequest::JoinQuorum) for the leader. It is repeated until the
     /// node has joined, so its response is not needed.

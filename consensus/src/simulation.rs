@@ -252,7 +252,7 @@ impl SimCluster {
         let MetadataOutput {
             jobs,
             published,
-            answers: responses,
+            responses,
             messages,
             question: request,
             failure,
@@ -381,8 +381,8 @@ impl SimCluster {
     fn deliver(&mut self, to: usize, packet: Packet) {
         if to == FOLLOWER {
             match packet {
-                Packet::LogFetchResponse(response) => self.follower.on_log_answer(response),
-                Packet::SnapshotChunk(chunk) => self.follower.take_piece(&chunk),
+                Packet::LogFetchResponse(response) => self.follower.on_log_response(response),
+                Packet::SnapshotChunk(chunk) => self.follower.add_snapshot_chunk(&chunk),
                 _ => unreachable!("it has no part in the quorum"),
             }
             return self.drain_follower();
@@ -412,7 +412,10 @@ impl SimCluster {
                     )),
                     PeerRequest::Snapshot(request) => {
                         let requester = from as u64 + 1;
-                        Some((from, Packet::SnapshotChunk(node.give_piece(requester, request))))
+                        Some((
+                            from,
+                            Packet::SnapshotChunk(node.snapshot_chunk(requester, request)),
+                        ))
                     }
                     PeerRequest::Join(member) => {
                         self.request(
@@ -427,7 +430,7 @@ impl SimCluster {
             Packet::LogFetchResponse(_) => unreachable!("voters do not ask for it"),
             Packet::SnapshotChunk(chunk) => {
                 self.snapshots += u64::from(chunk.next.is_none());
-                node.take_piece(&chunk);
+                node.add_snapshot_chunk(&chunk);
                 None
             }
         };
@@ -444,7 +447,7 @@ impl SimCluster {
         let jobs: Vec<IoJob> = host.io_queue.drain(..count).collect();
         for done in io_queue::run(&host.fs.shared(), jobs) {
             if let Some(node) = &mut self.hosts[number].node {
-                node.on_lane_done(done);
+                node.on_io_done(done);
             }
         }
         if count > 0 {

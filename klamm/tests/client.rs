@@ -499,7 +499,7 @@ async fn a_member_whose_commit_is_refused_joins_again_without_a_heartbeat() {
         }],
         ..Default::default()
     };
-    cluster.ask_coordinator(&identity.group, &removal).await.unwrap();
+    cluster.call_coordinator(&identity.group, &removal).await.unwrap();
 
     let refused = consumer.commit().await.unwrap_err();
     assert_eq!(refused.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID));

@@ -31,7 +31,7 @@ impl Console {
     }
 
     /// Sends a request with this method and path, headers and body.
-    fn ask(&self, line: &str, headers: &str, body: &Value) -> HttpResponse {
+    fn call(&self, line: &str, headers: &str, body: &Value) -> HttpResponse {
         let host = match headers.contains("Host: ") {
             true => String::new(),
             false => format!("Host: {}\r\n", self.address),
@@ -61,13 +61,13 @@ impl Console {
     }
 
     fn get(&self, path: &str) -> HttpResponse {
-        self.ask(&format!("GET {path}"), "", &Value::Null)
+        self.call(&format!("GET {path}"), "", &Value::Null)
     }
 
     /// Signs in; returns the header with the session's cookie.
     fn sign_in(&self, user: &str, password: &str) -> Result<String, HttpResponse> {
         let credentials = json!({ "user": user, "password": password });
-        let response = self.ask("POST /api/v1/session", "", &credentials);
+        let response = self.call("POST /api/v1/session", "", &credentials);
         let cookie = response.head.split("set-cookie: ").nth(1);
         let cookie = cookie.map(|rest| rest.split(';').next().unwrap().to_owned());
         cookie
@@ -91,7 +91,7 @@ fn a_broker_without_logins_lets_this_machine_write_and_others_by_a_setting() {
             ("c", "Host: rebound.example\r\n", 403),
             ("d", "Origin: http://evil.example\r\n", 403),
         ] {
-            let response = console.ask("POST /api/v1/topics", headers, &json!({ "name": name }));
+            let response = console.call("POST /api/v1/topics", headers, &json!({ "name": name }));
             assert_eq!(response.status, status, "{open} {headers}");
         }
     }
@@ -109,7 +109,7 @@ fn users_of_the_admin_port_lock_no_other_port() {
     assert_eq!(console.get("/api/v1/topics").status, 401);
     assert_eq!(
         console
-            .ask("POST /api/v1/topics", OPS, &json!({ "name": "a" }))
+            .call("POST /api/v1/topics", OPS, &json!({ "name": "a" }))
             .status,
         201
     );
@@ -151,7 +151,7 @@ fn on_a_broker_with_logins_this_machine_may_look_and_change_nothing() {
             json!({ "retention.ms": "1" }),
         ),
     ] {
-        let response = console.ask(line, "", &body);
+        let response = console.call(line, "", &body);
         assert_eq!(response.status, 403, "{line}");
         assert!(
             response.body["error"].as_str().unwrap().contains("sign in"),
@@ -172,7 +172,7 @@ fn other_sites_other_names_and_proxies_get_nothing() {
         ("Origin: http://evil.example\r\n", 403),
     ] {
         for path in ["/api/v1/topics", "/api/v1/cluster"] {
-            let response = console.ask(&format!("GET {path}"), headers, &Value::Null);
+            let response = console.call(&format!("GET {path}"), headers, &Value::Null);
             assert_eq!(response.status, status, "{path} {headers}");
         }
     }
@@ -209,7 +209,7 @@ fn http_users_may_change_what_a_client_without_a_login_may() {
     let broker = Broker::start(&[PORT, "klamm.http.users=ops:secret"]);
     let console = Console::of(&broker);
     assert_eq!(console.get("/").status, 401);
-    let made = console.ask(
+    let made = console.call(
         "POST /api/v1/topics",
         OPS,
         &json!({ "name": "made", "partitions": 2 }),
@@ -217,12 +217,12 @@ fn http_users_may_change_what_a_client_without_a_login_may() {
     assert_eq!(made.status, 201, "{}", made.body);
     // A browser adds these credentials to any request that a page sends.
     let foreign = format!("{OPS}Origin: http://evil.example\r\n");
-    let refused = console.ask("DELETE /api/v1/topics/made", &foreign, &Value::Null);
+    let refused = console.call("DELETE /api/v1/topics/made", &foreign, &Value::Null);
     assert_eq!(refused.status, 403);
     let record = json!({ "key": "k", "value": "v", "headers": [["h", "1"]], "partition": 1 });
-    let written = console.ask("POST /api/v1/topics/made/records", OPS, &record);
+    let written = console.call("POST /api/v1/topics/made/records", OPS, &record);
     assert_eq!(written.body, json!({ "partition": 1, "offset": 0 }));
-    let read = console.ask("GET /api/v1/topics/made/records?search=V", OPS, &Value::Null);
+    let read = console.call("GET /api/v1/topics/made/records?search=V", OPS, &Value::Null);
     let found = &read.body["records"][0];
     assert_eq!(
         (&found["key"]["text"], &found["headers"][0]["value"]["text"]),
@@ -252,7 +252,7 @@ fn a_topic_gets_more_partitions_and_no_fewer() {
     klamm(&broker, "topic create growing --partitions 2", "");
     let raise = |count: i32| {
         let line = "POST /api/v1/topics/growing/partitions";
-        console.ask(line, OPS, &json!({ "count": count }))
+        console.call(line, OPS, &json!({ "count": count }))
     };
     assert_eq!(raise(4).status, 200);
     let refused = raise(3);
@@ -260,7 +260,7 @@ fn a_topic_gets_more_partitions_and_no_fewer() {
         (refused.status, &refused.body["code"]),
         (400, &"INVALID_PARTITIONS".into())
     );
-    let replicas = console.ask("GET /api/v1/replicas", OPS, &Value::Null).body;
+    let replicas = console.call("GET /api/v1/replicas", OPS, &Value::Null).body;
     let held = json!({ "id": 1, "is_running": true, "replicas": 4, "leading": 4, "behind": 0 });
     assert_eq!(
         (&replicas["brokers"], &replicas["count"]),
@@ -288,30 +288,32 @@ fn who_signs_in_may_do_what_the_brokers_allow_that_user_and_no_more() {
         .sign_in("alice", "wonderland")
         .map_err(|response| response.body)
         .unwrap();
-    let session = console.ask("GET /api/v1/session", &alice, &Value::Null).body;
+    let session = console.call("GET /api/v1/session", &alice, &Value::Null).body;
     assert_eq!(session["user"], "alice");
-    let topics = console.ask("GET /api/v1/topics", &alice, &Value::Null).body;
+    let topics = console.call("GET /api/v1/topics", &alice, &Value::Null).body;
     assert_eq!(
         (&topics["count"], &topics["topics"][0]["name"]),
         (&1.into(), &"orders".into())
     );
-    let records = console.ask("GET /api/v1/topics/orders/records", &alice, &Value::Null);
+    let records = console.call("GET /api/v1/topics/orders/records", &alice, &Value::Null);
     assert_eq!(
         records.body["records"][0]["value"]["text"], "a",
         "{}",
         records.body
     );
     let write = json!({ "value": "c" });
-    let refused = console.ask("POST /api/v1/topics/orders/records", &alice, &write);
+    let refused = console.call("POST /api/v1/topics/orders/records", &alice, &write);
     assert_eq!(refused.status, 403, "{}", refused.body);
-    let hidden = console.ask("GET /api/v1/topics/secrets/records", &alice, &Value::Null);
+    let hidden = console.call("GET /api/v1/topics/secrets/records", &alice, &Value::Null);
     assert!([403, 404].contains(&hidden.status), "{}", hidden.body);
     // After signing out, the key is useless: the visitor only has the rights of this machine.
     assert_eq!(
-        console.ask("DELETE /api/v1/session", &alice, &Value::Null).status,
+        console
+            .call("DELETE /api/v1/session", &alice, &Value::Null)
+            .status,
         200
     );
-    let session = console.ask("GET /api/v1/session", &alice, &Value::Null).body;
+    let session = console.call("GET /api/v1/session", &alice, &Value::Null).body;
     assert_eq!(session["user"], Value::Null);
 }
 
@@ -329,11 +331,11 @@ fn a_reset_is_shown_before_it_is_done() {
         "consume events --group readers --from-beginning --until-end",
         "",
     );
-    let group = || console.ask("GET /api/v1/groups/readers", OPS, &Value::Null).body;
+    let group = || console.call("GET /api/v1/groups/readers", OPS, &Value::Null).body;
     let moves = json!({ "partitions": [{ "topic": "events", "partition": 0, "before": 2, "after": 0 }] });
-    let output = console.ask("GET /api/v1/groups/readers/reset?to=start", OPS, &Value::Null);
+    let output = console.call("GET /api/v1/groups/readers/reset?to=start", OPS, &Value::Null);
     assert_eq!((&output.body, &group()["lag"]), (&moves, &0.into()));
-    let done = console.ask(
+    let done = console.call(
         "POST /api/v1/groups/readers/reset",
         OPS,
         &json!({ "to": "start" }),
@@ -342,7 +344,7 @@ fn a_reset_is_shown_before_it_is_done() {
     // 2100-01-01, which is after both records.
     for (time, status) in [("4102444800", 200), ("2100-01-01", 200), ("21000101", 400)] {
         let line = format!("GET /api/v1/groups/readers/reset?to_time={time}");
-        let planned = console.ask(&line, OPS, &Value::Null);
+        let planned = console.call(&line, OPS, &Value::Null);
         assert_eq!(planned.status, status, "{time}");
         assert!(
             status != 200 || planned.body["partitions"][0]["after"] == 2,
@@ -350,7 +352,7 @@ fn a_reset_is_shown_before_it_is_done() {
         );
     }
     klamm(&broker, "config set --topic events cleanup.policy=compact", "");
-    let refused = console.ask("DELETE /api/v1/topics/events/records", OPS, &Value::Null);
+    let refused = console.call("DELETE /api/v1/topics/events/records", OPS, &Value::Null);
     let reason = refused.body["error"].as_str().unwrap();
     assert!(
         reason.contains("cleanup.policy lacks delete") && !reason.contains("standby"),
@@ -359,7 +361,7 @@ fn a_reset_is_shown_before_it_is_done() {
     let both = json!({ "to": "start", "to_offset": 1 });
     assert_eq!(
         console
-            .ask("POST /api/v1/groups/readers/reset", OPS, &both)
+            .call("POST /api/v1/groups/readers/reset", OPS, &both)
             .status,
         400
     );
@@ -426,11 +428,11 @@ fn values_in_avro_are_json_for_who_may_read_their_topic() {
         .map_err(|response| response.body)
         .unwrap();
     let record = json!({ "value_base64": "AAAAAAEC" });
-    let written = console.ask("POST /api/v1/topics/events/records", &alice, &record);
+    let written = console.call("POST /api/v1/topics/events/records", &alice, &record);
     assert_eq!(written.status, 201, "{}", written.body);
     let read = |headers| {
         console
-            .ask("GET /api/v1/topics/events/records", headers, &Value::Null)
+            .call("GET /api/v1/topics/events/records", headers, &Value::Null)
             .body
     };
     let value = &read("")["records"][0]["value"];
@@ -442,9 +444,9 @@ fn values_in_avro_are_json_for_who_may_read_their_topic() {
 
     assert_eq!(read(&alice)["records"][0]["value"]["text"], r#"{"n":1}"#);
     klamm(&broker, "schema register others-value", "\"string\"");
-    let hidden = console.ask("GET /api/v1/schemas/others-value", &alice, &Value::Null);
+    let hidden = console.call("GET /api/v1/schemas/others-value", &alice, &Value::Null);
     assert_eq!(hidden.status, 403, "{}", hidden.body);
-    let listed = console.ask("GET /api/v1/schemas", &alice, &Value::Null);
+    let listed = console.call("GET /api/v1/schemas", &alice, &Value::Null);
     assert_eq!(listed.body["count"], 1);
 
     for (line, body) in [
@@ -455,7 +457,7 @@ fn values_in_avro_are_json_for_who_may_read_their_topic() {
             json!({ "compatibility": "NONE" }),
         ),
     ] {
-        assert_eq!(console.ask(line, &alice, &body).status, 403, "{line}");
+        assert_eq!(console.call(line, &alice, &body).status, 403, "{line}");
     }
 }
 
@@ -469,7 +471,7 @@ fn schemas_encode_what_is_written_and_their_fields_are_searched() {
     klamm(&broker, "topic create events", "");
     let write = |key: &str, value: Option<&str>| {
         let record = json!({ "key": key, "value": value, "key_subject": "events-key", "value_subject": "events-value" });
-        console.ask("POST /api/v1/topics/events/records", OPS, &record)
+        console.call("POST /api/v1/topics/events/records", OPS, &record)
     };
     for (key, value) in [
         ("1", Some(r#"{"n":4711}"#)),
@@ -482,7 +484,7 @@ fn schemas_encode_what_is_written_and_their_fields_are_searched() {
     assert_eq!(write("4", Some(r#"{"n":"many"}"#)).status, 400);
     let keys = |query: &str| -> Vec<Value> {
         let line = format!("GET /api/v1/topics/events/records?from=start&{query}");
-        let response = console.ask(&line, OPS, &Value::Null).body;
+        let response = console.call(&line, OPS, &Value::Null).body;
         let records = response["records"].as_array().unwrap().iter();
         records.map(|record| record["key"]["text"].clone()).collect()
     };
@@ -491,7 +493,7 @@ fn schemas_encode_what_is_written_and_their_fields_are_searched() {
     assert_eq!(keys("filter=@value=null"), ["3"]);
 
     let change = |level: &str| {
-        console.ask(
+        console.call(
             "PATCH /api/v1/schemas/events-key",
             OPS,
             &json!({ "compatibility": level }),
@@ -500,7 +502,7 @@ fn schemas_encode_what_is_written_and_their_fields_are_searched() {
     assert_eq!([change("FULL").status, change("SOME").status], [200, 422]);
     assert_eq!(
         console
-            .ask("DELETE /api/v1/schemas/events-key", OPS, &Value::Null)
+            .call("DELETE /api/v1/schemas/events-key", OPS, &Value::Null)
             .status,
         200
     );
@@ -512,7 +514,7 @@ fn schemas_encode_what_is_written_and_their_fields_are_searched() {
     );
     assert_eq!(
         console
-            .ask("DELETE /api/v1/topics/events/records", OPS, &Value::Null)
+            .call("DELETE /api/v1/topics/events/records", OPS, &Value::Null)
             .status,
         200
     );
@@ -557,7 +559,7 @@ fn without_a_login_connectors_and_queries_can_be_seen_and_not_changed() {
         ("POST /api/v1/sql", json!({ "sql": "LIST STREAMS;" })),
         ("POST /api/v1/sql/rows", json!({ "sql": "SELECT 1 FROM s;" })),
     ] {
-        assert_eq!(console.ask(line, "", &body).status, 403, "{line}");
+        assert_eq!(console.call(line, "", &body).status, 403, "{line}");
     }
     assert_eq!(console.get("/api/v1/topics?internal=true").body["count"], 0);
 }
@@ -566,7 +568,7 @@ fn without_a_login_connectors_and_queries_can_be_seen_and_not_changed() {
 fn http_users_run_sql_and_connectors() {
     let broker = Broker::start(&[PORT, PARTS[0], PARTS[1], "klamm.http.users=ops:secret"]);
     let console = Console::of(&broker);
-    let run = |sql: &str| console.ask("POST /api/v1/sql", OPS, &json!({ "sql": sql }));
+    let run = |sql: &str| console.call("POST /api/v1/sql", OPS, &json!({ "sql": sql }));
     let made =
         run("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='numbers', VALUE_FORMAT='JSON', PARTITIONS=1);");
     assert_eq!(made.status, 200, "{}", made.body);
@@ -575,19 +577,19 @@ fn http_users_run_sql_and_connectors() {
     assert_eq!(wrong.status, 400);
     assert!(wrong.body["error"].is_string(), "{}", wrong.body);
     let select = json!({ "sql": "SELECT n FROM s EMIT CHANGES LIMIT 1;", "settings": { "auto.offset.reset": "earliest" } });
-    let rows = console.ask("POST /api/v1/sql/rows", OPS, &select).body;
+    let rows = console.call("POST /api/v1/sql/rows", OPS, &select).body;
     assert!(rows.as_str().unwrap().contains("\n[7]\n"), "{rows}");
-    let streams = console.ask("GET /api/v1/queries", OPS, &Value::Null).body;
+    let streams = console.call("GET /api/v1/queries", OPS, &Value::Null).body;
     assert_eq!(
         streams["streams"],
         json!([{ "name": "S", "topic": "numbers", "format": "JSON" }])
     );
 
     let plugins = console
-        .ask("GET /api/v1/connector-plugins", OPS, &Value::Null)
+        .call("GET /api/v1/connector-plugins", OPS, &Value::Null)
         .body;
     assert!(plugins["plugins"].as_array().unwrap().len() > 2, "{plugins}");
-    let refused = console.ask(
+    let refused = console.call(
         "PUT /api/v1/connectors/c",
         OPS,
         &json!({ "connector.class": "unknown" }),
@@ -604,21 +606,21 @@ fn users_and_rules_are_made_and_deleted() {
         "super.users=User:ANONYMOUS",
     ]);
     let console = Console::of(&broker);
-    let set = console.ask("PUT /api/v1/users/bob", OPS, &json!({ "password": "builder" }));
+    let set = console.call("PUT /api/v1/users/bob", OPS, &json!({ "password": "builder" }));
     assert_eq!(set.status, 200, "{}", set.body);
-    let users = || console.ask("GET /api/v1/users", OPS, &Value::Null).body["users"].clone();
+    let users = || console.call("GET /api/v1/users", OPS, &Value::Null).body["users"].clone();
     assert_eq!(users()[0]["user"], "bob");
     assert_eq!(
-        console.ask("DELETE /api/v1/users/bob", OPS, &Value::Null).status,
+        console.call("DELETE /api/v1/users/bob", OPS, &Value::Null).status,
         200
     );
     assert_eq!(users(), json!([]));
     let rule = json!({ "principal": "bob", "operation": "read", "resource": "topic", "name": "a b" });
-    assert_eq!(console.ask("POST /api/v1/rules", OPS, &rule).status, 200);
-    let rules = || console.ask("GET /api/v1/rules", OPS, &Value::Null).body["rules"].clone();
+    assert_eq!(console.call("POST /api/v1/rules", OPS, &rule).status, 200);
+    let rules = || console.call("GET /api/v1/rules", OPS, &Value::Null).body["rules"].clone();
     assert_eq!(rules()[0]["principal"], "User:bob");
     let same = "DELETE /api/v1/rules?principal=User:bob&operation=read&resource=topic&name=a%20b";
-    assert_eq!(console.ask(same, OPS, &Value::Null).status, 200);
+    assert_eq!(console.call(same, OPS, &Value::Null).status, 200);
     assert_eq!(rules(), json!([]));
 }
 
@@ -639,7 +641,7 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     klamm(&broker, consume, "");
     let alice = console.sign_in("alice", "wonderland").ok().unwrap();
     let text = |path: &str, headers: &str| {
-        let response = console.ask(&format!("GET {path}"), headers, &Value::Null);
+        let response = console.call(&format!("GET {path}"), headers, &Value::Null);
         assert_eq!(response.status, 200);
         response.body.to_string()
     };
@@ -663,7 +665,7 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
 
     let deny = json!({ "permission": "deny", "principal": "ANONYMOUS", "operation": "describe", "resource": "cluster" });
     klamm(&broker, "acl allow alice alter --cluster", "");
-    assert!(console.ask("POST /api/v1/rules", &alice, &deny).status < 300);
+    assert!(console.call("POST /api/v1/rules", &alice, &deny).status < 300);
     assert_eq!((has_names(remote), has_names("")), ([false; 2], [true; 2]));
     assert!(!has_chart(remote));
     klamm(&broker, "acl allow bob describe --topic hidden-topic", "");
@@ -676,7 +678,7 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     broker.next_line_with("a scrape from another machine gets no series");
 }
 
-/// [`Console::ask`] compares each response with the description; the other tests do that for changes.
+/// [`Console::call`] compares each response with the description; the other tests do that for changes.
 #[test]
 fn every_response_to_a_get_is_as_openapi_describes_it() {
     let broker = Broker::start(&[
@@ -700,7 +702,7 @@ fn every_response_to_a_get_is_as_openapi_describes_it() {
         ("POST /api/v1/sql", json!({ "sql": stream })),
         ("PUT /api/v1/connectors/x", sink),
     ] {
-        let response = console.ask(line, OPS, &body);
+        let response = console.call(line, OPS, &body);
         assert!(response.status < 300, "{line}: {}", response.body);
     }
     for path in described::paths_to_get() {
@@ -712,7 +714,7 @@ fn every_response_to_a_get_is_as_openapi_describes_it() {
             word => word,
         };
         let path = path.split('/').map(step).collect::<Vec<_>>().join("/");
-        let response = console.ask(&format!("GET {path}"), OPS, &Value::Null);
+        let response = console.call(&format!("GET {path}"), OPS, &Value::Null);
         assert_eq!(response.status, 200, "{path}: {}", response.body);
     }
 }

@@ -174,7 +174,7 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
 /// Parses a replacement. `$123` takes the most digits that still name an existing group; if none does, it is
 /// plain text.
 fn parse_replacement(replacement: &str, groups: usize) -> Vec<ReplacementPart> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     let mut text = String::new();
     let mut rest = replacement;
     while let Some(c) = rest.chars().next() {
@@ -194,16 +194,16 @@ fn parse_replacement(replacement: &str, groups: usize) -> Vec<ReplacementPart> {
         });
         match group {
             Some((length, group)) => {
-                pieces.push(ReplacementPart::Text(std::mem::take(&mut text)));
-                pieces.push(ReplacementPart::Group(group));
+                chunks.push(ReplacementPart::Text(std::mem::take(&mut text)));
+                chunks.push(ReplacementPart::Group(group));
                 rest = &rest[length..];
             }
             None => text.push(c),
         }
     }
-    pieces.push(ReplacementPart::Text(text));
-    pieces.retain(|part| *part != ReplacementPart::Text(String::new()));
-    pieces
+    chunks.push(ReplacementPart::Text(text));
+    chunks.retain(|part| *part != ReplacementPart::Text(String::new()));
+    chunks
 }
 
 #[cfg(test)]

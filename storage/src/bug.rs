@@ -28,7 +28,7 @@ pub enum PlantedBug {
     /// A failed sync counts as a successful one.
     IgnoredSync,
     /// An append that found no space counts as written.
-    IgnoredNoRoom,
+    IgnoredNoSpace,
     /// Recovery forgets which transactions are open.
     ForgottenTransaction,
     /// A leader's high watermark is the end of its own log, whatever its followers have.
@@ -91,7 +91,7 @@ impl PlantedBug {
         ("skipped-start", PlantedBug::SkippedStart),
         ("lost-key", PlantedBug::LostKey),
         ("ignored-sync", PlantedBug::IgnoredSync),
-        ("ignored-no-room", PlantedBug::IgnoredNoRoom),
+        ("ignored-no-room", PlantedBug::IgnoredNoSpace),
         ("forgotten-transaction", PlantedBug::ForgottenTransaction),
         ("early-watermark", PlantedBug::EarlyWatermark),
         ("ignored-divergence", PlantedBug::IgnoredDivergence),

@@ -99,7 +99,7 @@ impl Client {
     ///
     /// # Errors
     /// Why there is no response, or none of at most 4 MiB. The server may have handled the request.
-    pub async fn ask(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+    pub async fn call(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
         // A server may close an idle connection just as the next request is sent. Retry on a new connection then.
         if let Some(idle_connection) = self.idle_connection.take()
             && let Ok(response) = self.exchange(idle_connection, request.clone()).await
@@ -361,7 +361,7 @@ async fn exchange(
         .header(header::ACCEPT, "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))
         .map_err(|error| error.to_string())?;
-    Ok(Client::of(&uri, trusted)?.ask(request).await?.map(Vec::from))
+    Ok(Client::of(&uri, trusted)?.call(request).await?.map(Vec::from))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `router`
+//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `codec`
 //! decides, except that clients' telemetry is offered only while a subscription exists.
 
 use klamm_consensus::MetadataImage;

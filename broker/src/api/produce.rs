@@ -1,6 +1,6 @@
 //! Produce (key 0): appends record batches and responds when they are acknowledged.
 //!
-//! The steps of a request, in order. The connection's task parses and checks its bytes (`router/produced`).
+//! The steps of a request, in order. The connection's task parses and checks its bytes (`codec/produced`).
 //! [`Handler::begin`] looks up each topic once and has the logs of its partitions opened. `prepare` gives batches to a
 //! job that converts or checks them as their topics require. `verify_transaction` has the transaction coordinator
 //! verify batches that begin a transaction. Then the request is [`Produce::Ready`]. Requests of one connection do these

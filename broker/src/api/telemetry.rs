@@ -52,7 +52,7 @@ pub(crate) fn subscribe(
         true => random::uuid(&mut cx.random),
         false => request.client_instance_id,
     };
-    match telemetry.ask(cx, &reporter(clients, caller, instance)) {
+    match telemetry.call(cx, &reporter(clients, caller, instance)) {
         Ok(wanted) => GetTelemetrySubscriptionsResponse {
             client_instance_id: instance,
             subscription_id: wanted.id,
@@ -97,7 +97,7 @@ pub(crate) fn push(
     };
     let id = u8::try_from(request.compression_type).ok();
     let Some(compression) = id.and_then(Compression::from_id) else {
-        telemetry.let_ask(caller.id.connection);
+        telemetry.allow_request(caller.id.connection);
         return respond(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
     };
     let bytes_max = cx.config.telemetry_max_bytes;

@@ -122,7 +122,7 @@ impl BackupChecks {
         let age_ms = |since_ms: u64| (cx.now.elapsed_ms - since_ms).cast_signed();
         BackupResponse {
             finished: self.whole,
-            judged: self.checked,
+            checked: self.checked,
             defects: self.defects().map(|text| Str::from(&**text)).collect(),
             checked_ms: self.whole_ms.map_or(-1, age_ms),
             verifying: self.runs[1].as_ref().map_or(self.verified.0, |run| run.serial),

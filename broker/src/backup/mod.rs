@@ -46,7 +46,7 @@ pub struct BackupMetrics {
     /// backups.
     pub unchecked_ms: Option<u64>,
     /// What the latest backup lacks, or why old ones cannot be deleted.
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
 }
 
 /// This broker's two roles in backups.
@@ -113,7 +113,7 @@ impl Backups {
             bytes: state.bytes.unsigned_abs(),
             interval_ms: cx.config.tier.backup_interval_ms,
             unchecked_ms: self.coordinator.unchecked_ms(cx),
-            trouble: self.coordinator.problem(cx),
+            problem: self.coordinator.problem(cx),
         }
     }
 }

@@ -203,7 +203,7 @@ impl BackupUploads {
                 .map_err(|error| named(cx, key, error))?
             {
                 BackupStep::Upload(job) => tasks.push(Task::Upload(key, Box::new(job))),
-                BackupStep::Piece(read) => {
+                BackupStep::Chunk(read) => {
                     filled += read.share();
                     reads.push((key, read));
                 }

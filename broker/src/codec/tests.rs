@@ -176,8 +176,8 @@ fn a_response_beyond_the_limit_is_not_sent_and_its_further_chunks_are_not_handle
     connection.receive(Bytes::from(frame).slice(4..));
     let (sequence, frame) = connection.begin().unwrap();
     connection.cut(sequence, decode(frame).unwrap());
-    assert!(connection.answer(sequence, Some(response(2_000))).is_some());
-    assert!(connection.answer(sequence, Some(response(2_000))).is_none());
+    assert!(connection.respond(sequence, Some(response(2_000))).is_some());
+    assert!(connection.respond(sequence, Some(response(2_000))).is_none());
     assert!(is_refused(&connection.leave().unwrap().1.unwrap()));
 }
 
@@ -225,7 +225,7 @@ fn the_joined_responses_to_chunks_equal_the_response_to_the_whole_request() {
             {
                 assert!(connection.leave().is_none());
                 chunks += 1;
-                next = connection.answer(sequence, Some(response(&chunk)));
+                next = connection.respond(sequence, Some(response(&chunk)));
             }
             let (_, joined) = connection.leave().unwrap();
             assert_eq!(

@@ -133,7 +133,7 @@ impl AuthorizerConfig {
         let (principals, host) = (client.identity.principals(), client.peer.ip());
         self.is_super(&client.identity)
             || client.identity.has_grant(operation, resource_type, name)
-            || self.allows(&rules.ask(principals, host, operation, resource_type, name))
+            || self.allows(&rules.authorize(principals, host, operation, resource_type, name))
     }
 }
 

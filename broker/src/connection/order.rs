@@ -192,7 +192,7 @@ impl Connection {
     pub(crate) fn drop_queued_fetches(&mut self) {
         let queued = self.pipeline.as_mut().map(|pipeline| pipeline.drain());
         for sequence in queued.into_iter().flatten() {
-            let _ = self.answer(sequence, None);
+            let _ = self.respond(sequence, None);
         }
     }
 
@@ -210,12 +210,12 @@ impl Connection {
     }
 
     /// Bytes of the unfinished response to a long request.
-    pub fn unfinished_answer_bytes(&self) -> usize {
+    pub fn unfinished_response_bytes(&self) -> usize {
         self.chunks().map_or(0, ChunkedRequest::response_bytes)
     }
 
     /// Whether further chunks of a request have to go to the state machine.
-    pub fn has_pieces(&self, sequence: u64) -> bool {
+    pub fn has_chunks(&self, sequence: u64) -> bool {
         let request = self.place(sequence).map(|place| &self.requests[place]);
         matches!(request, Some(PendingRequest { state: State::Begun(Some(chunks)), .. }) if chunks.has_more())
     }
@@ -223,7 +223,7 @@ impl Connection {
     /// Takes the state machine's response to a request, `None` if it has none (acks=0). Returns the next chunk for the
     /// state machine if the request is a long one. A response to an unknown request is dropped.
     #[must_use]
-    pub fn answer(&mut self, sequence: u64, response: Option<Outbound>) -> Option<Inbound> {
+    pub fn respond(&mut self, sequence: u64, response: Option<Outbound>) -> Option<Inbound> {
         if let Some(pipeline) = &mut self.pipeline
             && let Some(Response::Fetch(fetched)) = response.as_ref().map(|outbound| &outbound.response)
         {
@@ -315,21 +315,21 @@ mod tests {
             connection.receive(frame(key));
         }
         assert_eq!(begin_all(&mut connection), [0, 1]);
-        let _ = connection.answer(0, outbound(0));
+        let _ = connection.respond(0, outbound(0));
         assert_eq!(leave_all(&mut connection), [0]);
         assert_eq!(
             begin_all(&mut connection),
             [] as [u64; 0],
             "request 1 is not answered"
         );
-        let _ = connection.answer(1, None);
+        let _ = connection.respond(1, None);
         assert_eq!(leave_all(&mut connection), [1]);
         assert_eq!(
             begin_all(&mut connection),
             [2],
             "a Produce does not overtake a Fetch"
         );
-        let _ = connection.answer(2, outbound(2));
+        let _ = connection.respond(2, outbound(2));
         assert_eq!(
             begin_all(&mut connection),
             [] as [u64; 0],
@@ -346,10 +346,10 @@ mod tests {
             connection.receive(frame(0));
         }
         begin_all(&mut connection);
-        let _ = connection.answer(2, outbound(2));
-        let _ = connection.answer(1, outbound(1));
+        let _ = connection.respond(2, outbound(2));
+        let _ = connection.respond(1, outbound(1));
         assert_eq!(leave_all(&mut connection), [] as [u64; 0]);
-        let _ = connection.answer(0, outbound(0));
+        let _ = connection.respond(0, outbound(0));
         assert_eq!(leave_all(&mut connection), [0, 1, 2]);
         assert!(connection.is_idle());
     }
@@ -363,7 +363,7 @@ mod tests {
         }
         assert_eq!(connection.free_slots(), 0);
         assert_eq!(begin_all(&mut connection), [0]);
-        let _ = connection.answer(0, None);
+        let _ = connection.respond(0, None);
         assert_eq!(connection.free_slots(), 0);
         assert_eq!(leave_all(&mut connection), [0]);
         assert!(connection.free_slots() > 0);
@@ -409,12 +409,12 @@ mod tests {
             })
         };
         let mut left = Vec::new();
-        while connection.has_pieces(0) {
-            left.push(connection.answer(0, response()).is_some());
+        while connection.has_chunks(0) {
+            left.push(connection.respond(0, response()).is_some());
         }
         assert_eq!(left, [true, true]);
-        assert!(connection.unfinished_answer_bytes() > 0);
-        assert!(connection.answer(0, response()).is_none(), "all are answered");
+        assert!(connection.unfinished_response_bytes() > 0);
+        assert!(connection.respond(0, response()).is_none(), "all are answered");
     }
 
     /// Begins a pipelined Fetch that adds `grant` to the window, and names one partition with this limit. Returns the
@@ -467,7 +467,7 @@ mod tests {
             correlation_id: 1,
             response: response.into(),
         };
-        let _ = connection.answer(sequence, Some(outbound));
+        let _ = connection.respond(sequence, Some(outbound));
         assert_eq!(leave_all(connection), [sequence]);
         let Request::Fetch(request) = inbound.request else {
             panic!("no Fetch")
@@ -508,23 +508,23 @@ mod tests {
     fn a_response_to_an_unknown_request_is_dropped() {
         let mut connection = Connection::default();
         connection.receive(frame(3));
-        let _ = connection.answer(0, outbound(0));
-        let _ = connection.answer(7, outbound(7));
+        let _ = connection.respond(0, outbound(0));
+        let _ = connection.respond(7, outbound(7));
         assert_eq!(
             leave_all(&mut connection),
             [] as [u64; 0],
             "request 0 has not begun"
         );
         begin_all(&mut connection);
-        let _ = connection.answer(0, outbound(0));
-        let _ = connection.answer(0, outbound(1));
+        let _ = connection.respond(0, outbound(0));
+        let _ = connection.respond(0, outbound(1));
         assert_eq!(
             connection
                 .leave()
                 .map(|(_, response)| response.unwrap().correlation_id),
             Some(0)
         );
-        let _ = connection.answer(0, outbound(0));
+        let _ = connection.respond(0, outbound(0));
         assert!(connection.is_idle());
     }
 }

@@ -43,7 +43,7 @@ impl ControlPlane {
                 };
                 self.apply_next(
                     caller,
-                    next.map(|lending| PendingState::Lending(Box::new(lending))),
+                    next.map(|lending| PendingState::RepairRead(Box::new(lending))),
                 );
             }
             ControlEvent::OldRequest(sender) => self.count_old_request(&sender),

@@ -85,7 +85,7 @@ impl ControlPlane {
                 response: response.into(),
             };
             self.requests.forget(id);
-            self.cx.push(Effect::Answer(id, outbound));
+            self.cx.push(Effect::Response(id, outbound));
             return None;
         }
         let kept = self.requests.kept.remove(&id);

@@ -1,7 +1,7 @@
 //! The state of the broker for metrics and health checks.
 //!
 //! There may be very many topics and groups, and requests must not wait for metrics. So a [`MetricsSnapshot`] is built
-//! in steps, each as short as an event: call [`survey`](crate::ControlPlane::survey) until it returns `false`, then
+//! in steps, each as short as an event: call [`snapshot`](crate::ControlPlane::survey) until it returns `false`, then
 //! [`MetricsSnapshot::add_placement`] without the lock. This changes nothing, and visits only the partitions of
 //! groups: topics have running totals.
 
@@ -55,7 +55,7 @@ pub struct MetricsSnapshot {
     pub awaited: BTreeSet<BrokerId>,
     /// Health problems, such as hung disks and lost records. The names of logs are empty after
     /// [`MetricsSnapshot::forget_names`].
-    pub trouble: StorageHealth,
+    pub storage_health: StorageHealth,
     /// The numbers of this broker's replicas that are out of sync and do not get closer to their leaders, by leader.
     pub stuck_replicas: BTreeMap<BrokerId, usize>,
     /// The age of the oldest record that waits for a background sync; `None` if those are switched off.
@@ -165,7 +165,7 @@ pub struct MetricsSnapshot {
 pub enum VoterKnowledge {
     /// It was not asked.
     #[default]
-    NotAsked,
+    NotRequested,
     /// It has not responded.
     NotSeen,
     /// Their states.
@@ -522,9 +522,9 @@ impl MetricsSnapshot {
         self.unknown_queues.clear();
         self.unreplicated.fill(Str::default());
         self.lacking_rack_names.clear();
-        self.trouble.refusing.1.clear();
+        self.storage_health.refusing.1.clear();
         self.topics_with_reused_offsets.fill(Str::default());
-        (self.trouble.losses.iter_mut()).for_each(|(_, note)| note.log.clear());
+        (self.storage_health.losses.iter_mut()).for_each(|(_, note)| note.log.clear());
         for topic in &mut self.topics {
             topic.name = Str::default();
         }

@@ -146,7 +146,7 @@ impl ControlPlane {
     ///
     /// From then on, an [`EventRouter`](crate::event_router::EventRouter) tells the driver which state machine takes an
     /// event. The control plane calls `lend` when it needs the partitions of a shard. After each call of the control
-    /// plane, and once its [`Effect::Lane`]s are queued, the driver has to [return those
+    /// plane, and once its [`Effect::IoQueue`]s are queued, the driver has to [return those
     /// partitions](ControlPlane::return_loans).
     pub fn detach_shards(&mut self, lend: impl Fn(ShardId) -> ShardGuard + Send + 'static) -> Vec<Shard> {
         self.replicas
@@ -156,14 +156,14 @@ impl ControlPlane {
             .attached
             .take()
             .map_or_else(Vec::new, |attached| attached.shards);
-        for (shard, guard) in shards.iter_mut().zip(self.return_loans()) {
+        for (shard, guard) in shards.iter_mut().zip(self.return_shards()) {
             shard.take_back(guard);
         }
         shards
     }
 
     /// Takes the partitions that the control plane has borrowed from [detached](ControlPlane::detach_shards) shards.
-    pub fn return_loans(&mut self) -> impl Iterator<Item = ShardGuard> {
+    pub fn return_shards(&mut self) -> impl Iterator<Item = ShardGuard> {
         let is_detached = self.attached.is_none();
         let guards = is_detached.then(|| self.replicas.shards_mut().give_back());
         guards.into_iter().flatten().map(ShardGuard)
@@ -198,8 +198,8 @@ impl ControlPlane {
             }
             Event::Request(id, inbound) => self.on_request(id, inbound),
             Event::Referred(control_events) => control_events.0.into_iter().for_each(|one| self.cx.emit(one)),
-            Event::Visit(_) => unreachable!("only shards take this event"),
-            Event::Lane(io_queue, dones) => {
+            Event::ToShard(_) => unreachable!("only shards take this event"),
+            Event::IoQueue(io_queue, dones) => {
                 for done in dones {
                     self.replicas.on_io_completion(&mut self.cx, io_queue, done);
                     self.dispatch_all();
@@ -218,7 +218,7 @@ impl ControlPlane {
         let earlier = effects.len();
         self.cx.drain(effects);
         for effect in &effects[earlier..] {
-            let Effect::Lane(io_queue, jobs) = effect else {
+            let Effect::IoQueue(io_queue, jobs) = effect else {
                 continue;
             };
             for of_log in jobs.chunk_by(|one, next| one.key() == next.key()) {
@@ -280,7 +280,7 @@ impl ControlPlane {
     }
 
     /// Health problems, such as hung disks and lost records.
-    pub fn trouble(&self) -> metrics::StorageHealth {
+    pub fn storage_health(&self) -> metrics::StorageHealth {
         self.replicas.storage_health(&self.cx)
     }
 
@@ -305,7 +305,7 @@ impl ControlPlane {
     }
 
     /// The I/O queues that this node uses, and their directories.
-    pub fn lanes(&self) -> Vec<(IoQueueId, PathBuf)> {
+    pub fn io_queues(&self) -> Vec<(IoQueueId, PathBuf)> {
         let metadata = (IoQueueId::METADATA, self.cx.config.metadata_log_dir.clone());
         let disks = self.replicas.dirs().iter();
         let disks = disks.map(|disk| (disk.io_queue, disk.path.clone()));
@@ -582,7 +582,7 @@ impl ControlPlane {
             }
             Notification::TopicsNeeded(id, group, topics) => self.create_for(id, &group, topics),
             Notification::TopicNeeded(topic) => self.auto_creation.create(cx, *topic),
-            Notification::TopicWanted(name) => _ = self.auto_creation.begin(cx, &name.into()),
+            Notification::InternalTopicNeeded(name) => _ = self.auto_creation.begin(cx, &name.into()),
             Notification::Leads(key) => self.coordinators.on_leads(cx, replicas, key),
             Notification::Resigned(key) => {
                 self.coordinators.on_resigned(cx, key);
@@ -596,7 +596,7 @@ impl ControlPlane {
             Notification::DirFailed(io_queue) => replicas.on_dir_failed(cx, io_queue),
             Notification::DirFull(io_queue) => self.coordinators.on_dir_full(replicas, io_queue),
             Notification::DirHasSpace(io_queue) => self.coordinators.on_dir_has_space(cx, replicas, io_queue),
-            Notification::CheckpointWanted(io_queue) => replicas.on_checkpoint_wanted(cx, io_queue),
+            Notification::CheckpointNeeded(io_queue) => replicas.on_checkpoint_needed(cx, io_queue),
         }
     }
 
@@ -650,7 +650,7 @@ impl ControlPlane {
                 ),
                 _ => None,
             };
-            if let Some((waiter, refusal)) = self.controller.ask(&mut self.cx, asked, client_bytes) {
+            if let Some((waiter, refusal)) = self.controller.call(&mut self.cx, asked, client_bytes) {
                 self.on_controller(waiter, Ok(refusal));
             }
         }
@@ -692,7 +692,7 @@ impl ControlPlane {
         let Some(about) = self.cx.replied(&reply) else {
             return;
         };
-        let (cx, from, response) = (&mut self.cx, reply.from, reply.answer);
+        let (cx, from, response) = (&mut self.cx, reply.from, reply.response);
         match about {
             CallPurpose::Quorum(_) | CallPurpose::Metadata => {
                 unreachable!("only the quorum sends these")

@@ -113,7 +113,7 @@ pub(super) enum PendingState {
     /// Followers have to delete records.
     DeleteRecords(delete_records::PendingDeleteRecords),
     /// A job reads records for the repair of another replica.
-    Lending(Box<RepairRead>),
+    RepairRead(Box<RepairRead>),
     ShareFetch(Box<ShareFetch>),
     ShareAcknowledge(Box<ShareAcknowledge>),
     /// A job decodes the metrics that the client has pushed.

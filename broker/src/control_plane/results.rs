@@ -28,7 +28,7 @@ impl ControlPlane {
             NextAction::Respond(response) => self.respond(&caller, response),
             NextAction::NoResponse => {
                 self.requests.forget(caller.id);
-                self.cx.push(Effect::NoAnswer(caller.id));
+                self.cx.push(Effect::NoResponse(caller.id));
             }
             NextAction::Close(reason) => self.cx.push(Effect::Close(caller.id.connection, reason)),
             NextAction::Wait(PendingState::Begun) => {}
@@ -87,7 +87,7 @@ impl ControlPlane {
                 response: self.wrap(&outbound).into(),
             };
         }
-        self.cx.push(Effect::Answer(caller.id, outbound));
+        self.cx.push(Effect::Response(caller.id, outbound));
     }
 
     /// Resumes a request whose logs are open or whose offsets are acknowledged, except for the partitions in `failed`.
@@ -190,12 +190,12 @@ impl ControlPlane {
             Done::PresenceChecked => self.replicas.on_read_faults(&mut self.cx, faults),
             Done::Repaired(result) => self.replicas.on_repair_step(&mut self.cx, key, result),
             Done::Refilled(result) => self.replicas.on_refill_written(&mut self.cx, key, result),
-            Done::RoomChecked(result) => self.replicas.on_room_checked(&mut self.cx, key, result),
+            Done::SpaceChecked(result) => self.replicas.on_space_checked(&mut self.cx, key, result),
             Done::RefillRemoved => {}
-            Done::Lent(id, records) => {
+            Done::ReadForRepair(id, records) => {
                 // No client needs these batches, and a probe must not close the log that it reads. So faults are left
                 // to the scrubber.
-                if let Some((caller, PendingState::Lending(lending))) = self.requests.waiting.remove(&id) {
+                if let Some((caller, PendingState::RepairRead(lending))) = self.requests.waiting.remove(&id) {
                     self.respond(&caller, lending.read(records).into());
                 }
             }

@@ -184,7 +184,7 @@ impl EpochEndLookups {
             );
         }
         self.waiting.push(fetch);
-        self.ask_leaders(cx, replicas, awaited);
+        self.query_leaders(cx, replicas, awaited);
     }
 
     /// Where a leader epoch has ended, according to this broker's log or the cached response of another leader.
@@ -219,7 +219,7 @@ impl EpochEndLookups {
 
     /// Asks other leaders for the ends of these epochs, with at most one request in flight to each. For the partitions
     /// that this broker leads, it has the logs opened.
-    fn ask_leaders(&mut self, cx: &mut Context, replicas: &mut Replicas, awaited: EpochsByLog) {
+    fn query_leaders(&mut self, cx: &mut Context, replicas: &mut Replicas, awaited: EpochsByLog) {
         let mut by_leader = BTreeMap::<BrokerId, EpochsByLog>::new();
         for (key, leader_epoch) in awaited {
             if let Some((leader, _)) = cx.leader_of(key.topic_id, key.partition) {

@@ -135,7 +135,7 @@ impl LogEndLookups {
             }
         }
         for leader in lookups.keys() {
-            self.ask(cx, *leader);
+            self.call(cx, *leader);
         }
         if self.have_ended(&lookups) {
             return Some(request);
@@ -150,7 +150,7 @@ impl LogEndLookups {
     }
 
     /// Sends the next lookup to a leader, unless one is in flight. The end of the current epoch is the log's end.
-    fn ask(&mut self, cx: &mut Context, leader: BrokerId) {
+    fn call(&mut self, cx: &mut Context, leader: BrokerId) {
         let at_leader = self.leaders.entry(leader).or_default();
         if at_leader.sent_ms.is_some() || at_leader.queued.is_empty() {
             return;
@@ -195,7 +195,7 @@ impl LogEndLookups {
                 }
             }
         }
-        self.ask(cx, leader);
+        self.call(cx, leader);
     }
 
     fn have_ended(&self, lookups: &BTreeMap<BrokerId, u64>) -> bool {

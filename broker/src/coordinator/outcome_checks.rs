@@ -81,14 +81,14 @@ impl OutcomeChecks {
                 .queue
                 .pop_front_if(|suspect| suspect.due_ms <= cx.now.elapsed_ms)
         {
-            self.ask_coordinators(cx, replicas, suspect);
+            self.query_coordinators(cx, replicas, suspect);
         }
     }
 
     /// Begins the check of a transaction: sends a query for each coordinator partition. It drops the suspect if the
     /// transaction has ended or is another cluster's, or if this broker no longer leads. If it can send no query, it
     /// queues the suspect again.
-    fn ask_coordinators(&mut self, cx: &mut Context, replicas: &Replicas, suspect: SuspectTransaction) {
+    fn query_coordinators(&mut self, cx: &mut Context, replicas: &Replicas, suspect: SuspectTransaction) {
         let (Ok(partition), Some(coordinators)) = (
             replicas.leader(&suspect.key),
             cx.image.topic_by_name(TRANSACTION_STATE),

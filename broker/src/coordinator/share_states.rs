@@ -249,7 +249,7 @@ impl ShareStateRouter {
         }
         if !self.is_for_broker(pending) {
             if cx.image.topic_by_name(SHARE_STATE).is_none() {
-                cx.notify(Notification::TopicWanted(SHARE_STATE));
+                cx.notify(Notification::InternalTopicNeeded(SHARE_STATE));
                 return self.respond(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
             }
             let partition = pending.key.state_partition(self.host.partition_count());

@@ -106,7 +106,7 @@ impl<'a> RequestContext<'a> {
         let principals = self.identity.principals();
         let response = self
             .rules
-            .ask(principals, self.host, operation, resource_type, name);
+            .authorize(principals, self.host, operation, resource_type, name);
         let is_allowed = self.authorizer.allows(&response);
         self.cx.audit.remember(&access, is_allowed);
         is_allowed
@@ -164,7 +164,7 @@ impl<'a> RequestContext<'a> {
         let (write, topic) = (Operation::Write, ResourceType::Topic);
         let response = || {
             self.rules
-                .ask_any(self.identity.principals(), self.host, write, topic)
+                .authorize_any(self.identity.principals(), self.host, write, topic)
         };
         self.is_super() || self.authorizer.allows(&response())
     }

@@ -33,13 +33,13 @@ pub(crate) enum Work {
     /// Append to the copy of an open log's oldest segments.
     Refill(PrefixCopy, Vec<Batch>),
     /// Check whether the disk has space for a whole copy of an open log.
-    CheckRoom(LogCopy),
+    CheckSpace(LogCopy),
     /// Remove the copy of an open log's oldest segments.
     RemoveRefill(PrefixCopy),
     /// Read an open log for this request.
-    Lend(RequestId, ReadJob),
+    ReadForRepair(RequestId, ReadJob),
     /// Read a damaged log for this request: its directory, and the first offset.
-    LendSound(RequestId, PathBuf, i64),
+    ReadDamagedForRepair(RequestId, PathBuf, i64),
 }
 
 /// A step of a repair.
@@ -85,9 +85,9 @@ pub(crate) enum Done {
     Repaired(io::Result<RepairResult>),
     /// `None` if the disk has no space to spare.
     Refilled(io::Result<Option<PrefixCopy>>),
-    RoomChecked(io::Result<bool>),
+    SpaceChecked(io::Result<bool>),
     RefillRemoved,
-    Lent(RequestId, Option<Records>),
+    ReadForRepair(RequestId, Option<Records>),
 }
 
 impl Work {
@@ -121,19 +121,21 @@ impl DamageJob {
                 result => result,
             }),
             Work::Refill(mut copy, batches) => {
-                let has_room = copy.write(fs, &batches);
-                Done::Refilled(has_room.map(|has_room| has_room.then_some(copy)))
+                let has_capacity = copy.write(fs, &batches);
+                Done::Refilled(has_capacity.map(|has_capacity| has_capacity.then_some(copy)))
             }
-            Work::CheckRoom(copy) => Done::RoomChecked(copy.has_room(fs, &[])),
+            Work::CheckSpace(copy) => Done::SpaceChecked(copy.has_capacity(fs, &[])),
             Work::RemoveRefill(copy) => {
                 // The next start removes what is left.
                 let _ = copy.remove(fs);
                 Done::RefillRemoved
             }
-            Work::Lend(id, job) => Done::Lent(id, job.run().map_err(failed).ok().map(|read| read.records)),
-            Work::LendSound(id, directory, from) => {
+            Work::ReadForRepair(id, job) => {
+                Done::ReadForRepair(id, job.run().map_err(failed).ok().map(|read| read.records))
+            }
+            Work::ReadDamagedForRepair(id, directory, from) => {
                 let batches = read_valid_batches(fs, &directory, from, LENT_BYTES).ok();
-                Done::Lent(
+                Done::ReadForRepair(
                     id,
                     batches.map(|batches| Records::from(bytes::Bytes::from(batches.concat()))),
                 )
@@ -162,7 +164,7 @@ impl RepairStep {
                 batches => RepairStep::Copy(copy, batches, false).run(fs),
             },
             RepairStep::Copy(mut copy, batches, is_last) => {
-                if !copy.has_room(fs, &batches)? {
+                if !copy.has_capacity(fs, &batches)? {
                     return Ok(RepairResult::NoSpace);
                 }
                 copy.write(fs, &batches)?;

@@ -325,7 +325,7 @@ impl PrepareDone {
 
     /// Refuses batches whose schemas the registry does not have: for each of [`Self::schemas`], in the same order, the
     /// reason or `None`. An error means that the registry gave no response: the producer will try again.
-    pub fn judge(&mut self, verdicts: Result<Vec<Option<String>>, String>) {
+    pub fn validate(&mut self, verdicts: Result<Vec<Option<String>>, String>) {
         let (verdicts, failure) = match verdicts {
             Ok(verdicts) => (verdicts, None),
             Err(failure) => (Vec::new(), Some(failure)),

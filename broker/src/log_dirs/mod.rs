@@ -312,7 +312,7 @@ impl LogDirs {
             }
         }
         if stale && !disk.writing {
-            cx.notify(Notification::CheckpointWanted(io_queue));
+            cx.notify(Notification::CheckpointNeeded(io_queue));
         }
     }
 

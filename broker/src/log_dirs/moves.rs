@@ -89,7 +89,7 @@ impl LogDirs {
     pub fn is_announced(&mut self, cx: &mut Context, io_queue: IoQueueId, name: &LogName) -> bool {
         let disk = self.disk(io_queue);
         if !disk.writing && !disk.starved && !disk.is_free(name) && disk.is_vacant(name) {
-            cx.notify(Notification::CheckpointWanted(io_queue));
+            cx.notify(Notification::CheckpointNeeded(io_queue));
         }
         disk.is_free(name)
     }

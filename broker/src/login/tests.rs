@@ -105,7 +105,7 @@ fn run(frames: &[Bytes]) -> String {
     for frame in frames {
         let code = |reply: &LoginReply| match reply {
             LoginReply::Token(token) => format!("{} bytes", token.len()),
-            LoginReply::Answer(outbound) => match &outbound.response {
+            LoginReply::Response(outbound) => match &outbound.response {
                 Response::ApiVersions(response) => response.error_code.0.to_string(),
                 Response::SaslHandshake(response) => response.error_code.0.to_string(),
                 Response::SaslAuthenticate(response) => response.error_code.0.to_string(),
@@ -113,7 +113,7 @@ fn run(frames: &[Bytes]) -> String {
             },
         };
         match login.take(frame.clone(), &login_context(&image, 0)) {
-            LoginStep::Answer(reply) => story.push(code(&reply)),
+            LoginStep::Response(reply) => story.push(code(&reply)),
             LoginStep::In(reply, renewal) => {
                 story.extend([code(&reply), renewal.identity.to_string()]);
                 break;
@@ -183,7 +183,7 @@ fn log_in(max_ms: u64, token: &str) -> Result<(i64, Renewal), LoginFailure> {
         authenticate(&oauthbearer::message(token, &[])),
         &login_context(&image, 0),
     ) {
-        LoginStep::In(LoginReply::Answer(outbound), renewal) => match outbound.response {
+        LoginStep::In(LoginReply::Response(outbound), renewal) => match outbound.response {
             Response::SaslAuthenticate(response) => Ok((response.session_lifetime_ms, *renewal)),
             other => panic!("{other:?}"),
         },
@@ -211,7 +211,7 @@ fn renew(renewal: &mut Renewal, frame: Bytes, elapsed_ms: u64) -> String {
     };
     match renewal.take(&inbound, &terms(0), &login_context(&image, elapsed_ms)) {
         RenewalStep::Pass => "passed".into(),
-        RenewalStep::Answer(response) => code(&response).to_string(),
+        RenewalStep::Response(response) => code(&response).to_string(),
         RenewalStep::End(response, _) => format!("{:?} closed", response.as_deref().map(code)),
     }
 }

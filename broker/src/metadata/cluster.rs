@@ -80,7 +80,7 @@ impl ControllerChannel {
 
     /// Sends a request to the active controller. `client_bytes` is the size of the client's request that it stands for.
     /// Returns the waiter with a refusal if no controller is reachable, or if the backlog is full.
-    pub fn ask(
+    pub fn call(
         &mut self,
         cx: &mut Context,
         outgoing: ToController,

@@ -167,7 +167,7 @@ pub struct PeerReply {
     /// [`PeerCall::id`].
     pub id: u64,
     /// Its response, or why there is none.
-    pub answer: Result<PeerResponse, ConnectionError>,
+    pub response: Result<PeerResponse, ConnectionError>,
 }
 
 impl PeerCall {
@@ -218,7 +218,7 @@ impl PeerCall {
             from: self.to.id,
             channel: self.channel,
             id: self.id,
-            answer: result,
+            response: result,
         }
     }
 }
@@ -234,7 +234,7 @@ macro_rules! peer_apis {
         /// A response between brokers.
         #[derive(Clone, Debug)]
         pub enum PeerResponse {
-            $(#[doc = concat!("A ", stringify!($name), " response.")] $name(<$request as Call>::Answer),)*
+            $(#[doc = concat!("A ", stringify!($name), " response.")] $name(<$request as Call>::Response),)*
         }
 
         impl PeerRequest {
@@ -259,7 +259,7 @@ macro_rules! peer_apis {
             ///
             /// # Errors
             /// [`ConnectionError::Decode`].
-            pub fn decode_answer(&self, version: i16, response: Bytes) -> Result<PeerResponse, ConnectionError> {
+            pub fn decode_response(&self, version: i16, response: Bytes) -> Result<PeerResponse, ConnectionError> {
                 match self {
                     $(PeerRequest::$name(_) => decode::<$request>(response, version).map(PeerResponse::$name),)*
                 }

@@ -212,7 +212,7 @@ impl Member {
     /// Handles a completed I/O job of the metadata log.
     pub fn on_disk(&mut self, done: IoCompletion) {
         if let MemberRole::Voter(node) = &mut self.part {
-            node.on_lane_done(done);
+            node.on_io_done(done);
         }
         self.has_output = true;
     }
@@ -368,13 +368,13 @@ impl Member {
         self.has_output = true;
         match (&mut self.part, response) {
             (MemberRole::Follower(follower), Ok(PeerResponse::FollowMetadata(response))) => {
-                follower.on_log_answer(decode_log_response(response));
+                follower.on_log_response(decode_log_response(response));
             }
             (MemberRole::Follower(follower), Ok(PeerResponse::FetchImage(response))) => {
-                follower.take_piece(&chunk(response));
+                follower.add_snapshot_chunk(&chunk(response));
             }
             (MemberRole::Voter(node), Ok(PeerResponse::FetchImage(response))) => {
-                node.take_piece(&chunk(response))
+                node.add_snapshot_chunk(&chunk(response))
             }
             // The quorum still has this node as a voter with its previous disk.
             (MemberRole::Voter(node), Ok(PeerResponse::JoinQuorum(response)))
@@ -445,7 +445,7 @@ impl Member {
                 LogFetchResponse {
                     leader,
                     term,
-                    content: LogContent::AskLeader,
+                    content: LogContent::NotLeader,
                 },
             );
         };
@@ -453,7 +453,7 @@ impl Member {
     }
 
     /// Returns a chunk of the metadata snapshot for a node.
-    pub fn give_piece(&mut self, cx: &Context, request: &FetchImageRequest) -> FetchImageResponse {
+    pub fn snapshot_chunk(&mut self, cx: &Context, request: &FetchImageRequest) -> FetchImageResponse {
         let MemberRole::Voter(node) = &mut self.part else {
             return FetchImageResponse {
                 error_code: ErrorCode::NOT_CONTROLLER,
@@ -470,7 +470,7 @@ impl Member {
             at: (request.index.cast_unsigned(), request.term.cast_unsigned()),
             after: topic(request.after_topic_id),
         };
-        let chunk = node.give_piece(request.voter_id.cast_unsigned(), metadata_request);
+        let chunk = node.snapshot_chunk(request.voter_id.cast_unsigned(), metadata_request);
         self.has_output = true;
         FetchImageResponse {
             error_code: ErrorCode::NONE,
@@ -528,12 +528,12 @@ fn address(cx: &Context, id: Option<BrokerId>) -> (Str, u16) {
 fn log_response(cx: &Context, response: LogFetchResponse) -> FollowMetadataResponse {
     let other = response
         .leader
-        .filter(|_| response.content == LogContent::AskLeader);
+        .filter(|_| response.content == LogContent::NotLeader);
     let (leader_host, leader_port) = address(cx, other);
     let (error_code, entries) = match response.content {
         LogContent::Entries(entries) => (ErrorCode::NONE, entries),
         LogContent::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
-        LogContent::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
+        LogContent::NotLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
     };
     let entry = |entry: LogEntry| MetadataEntry {
         index: entry.index.cast_signed(),
@@ -562,7 +562,7 @@ fn decode_log_response(response: FollowMetadataResponse) -> LogFetchResponse {
         content: match response.error_code {
             ErrorCode::NONE => LogContent::Entries(response.entries.into_iter().map(entry).collect()),
             ErrorCode::OFFSET_OUT_OF_RANGE => LogContent::Snapshot,
-            _ => LogContent::AskLeader,
+            _ => LogContent::NotLeader,
         },
     }
 }

@@ -122,7 +122,7 @@ impl Quorum {
                 self.cx.pass(Event::Disconnected(id));
             }
             Event::Request(id, inbound) => self.on_request(id, inbound),
-            Event::Lane(_, dones) => dones.into_iter().for_each(|done| self.on_io_completion(done)),
+            Event::IoQueue(_, dones) => dones.into_iter().for_each(|done| self.on_io_completion(done)),
             Event::Reply(reply) => self.on_reply(reply),
             Event::Tick => self.on_tick(),
             Event::ToQuorum(ToQuorum::Decide(token, request)) => {
@@ -133,7 +133,11 @@ impl Quorum {
                 self.for_broker.push(FromQuorum::Described(id, state));
             }
             Event::ToQuorum(ToQuorum::Resign) => self.member.resign(),
-            Event::Job(_) | Event::FromQuorum(_) | Event::Visit(_) | Event::Referred(_) | Event::Shutdown => {
+            Event::Job(_)
+            | Event::FromQuorum(_)
+            | Event::ToShard(_)
+            | Event::Referred(_)
+            | Event::Shutdown => {
                 unreachable!("only the control plane takes this event")
             }
         }
@@ -216,8 +220,8 @@ impl Quorum {
 
     fn on_reply(&mut self, reply: PeerReply) {
         match self.cx.replied(&reply) {
-            Some(CallPurpose::Quorum(raft_id)) => self.member.on_quorum(raft_id, reply.from, reply.answer),
-            Some(CallPurpose::Metadata) => self.member.on_metadata(reply.from, reply.answer),
+            Some(CallPurpose::Quorum(raft_id)) => self.member.on_quorum(raft_id, reply.from, reply.response),
+            Some(CallPurpose::Metadata) => self.member.on_metadata(reply.from, reply.response),
             _ => {}
         }
     }
@@ -265,7 +269,7 @@ impl Quorum {
                 return;
             }
             NodeRequest::FetchImage(request) => {
-                let response = self.member.give_piece(cx, &request);
+                let response = self.member.snapshot_chunk(cx, &request);
                 return self.respond(&caller, response.into());
             }
             NodeRequest::BrokerRegistration(request) => {
@@ -345,7 +349,7 @@ impl Quorum {
             self.cx.image = Arc::clone(&published.image);
             self.for_broker.push(FromQuorum::Published(published));
         }
-        for (token, response) in output.answers {
+        for (token, response) in output.responses {
             self.on_decided(token, response);
         }
         for (caller, response) in self.member.take_fetched(&self.cx) {
@@ -377,7 +381,7 @@ impl Quorum {
             correlation_id: caller.correlation_id,
             response,
         };
-        self.cx.push(Effect::Answer(caller.id, outbound));
+        self.cx.push(Effect::Response(caller.id, outbound));
     }
 
     fn fail(&mut self, failure: MetadataFailure) {

@@ -99,7 +99,7 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
     let has_space = |id, directory: Uuid| {
         let directory = Some(directory).filter(|directory| *directory != Uuid::ZERO);
         let broker = cx.image.broker(id);
-        broker.is_none_or(|broker| broker.has_room(directory))
+        broker.is_none_or(|broker| broker.has_capacity(directory))
     };
     read(ClusterView {
         now_ms: cx.now.elapsed_ms,

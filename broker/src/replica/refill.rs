@@ -179,7 +179,7 @@ impl Replicas {
             {
                 // Without space for the copy, it would stay out of sync, and protect no new record.
                 let copy = LogCopy::new(&directory, key.topic_id, partition.config.segment_bytes.into(), 0);
-                cx.job(Work::CheckRoom(copy).on(partition.io_queue, key));
+                cx.job(Work::CheckSpace(copy).on(partition.io_queue, key));
                 self.refills.busy = Some(key);
             }
         } else if refill.copy.is_some() {
@@ -197,10 +197,10 @@ impl Replicas {
     }
 
     /// Lets a compacted log leave the ISR for a whole copy, if its disk has space for one.
-    pub fn on_room_checked(&mut self, cx: &mut Context, key: LogKey, has_room: io::Result<bool>) {
+    pub fn on_space_checked(&mut self, cx: &mut Context, key: LogKey, has_capacity: io::Result<bool>) {
         if let (Ok(partition), Some(refill)) = (self.partitions.online(&key), self.refills.all.get_mut(&key))
         {
-            match has_room {
+            match has_capacity {
                 Ok(true)
                     if partition.awaits_keys() && !partition.leads() && can_leave(cx, key, partition) =>
                 {

@@ -192,7 +192,7 @@ impl ReplicaShard {
         };
         let levels = opening.iter().map(|key| (*key, WaitTarget::Open));
         self.waiting.park(Waiter::Request(request), levels, wait_limit);
-        cx.emit(ReplicaEvent::Wanted(opening));
+        cx.emit(ReplicaEvent::LogsNeeded(opening));
     }
 
     /// Makes a request wait until partitions reach their levels. None of `levels` may be reached already.

@@ -12,7 +12,7 @@ impl Replicas {
     pub fn on_news(&mut self, cx: &mut Context, news: ReplicaEvent) {
         let now_ms = cx.now.elapsed_ms;
         match news {
-            ReplicaEvent::Wanted(keys) => self.queue_open(keys),
+            ReplicaEvent::LogsNeeded(keys) => self.queue_open(keys),
             ReplicaEvent::Advanced(key) => self.on_advanced(cx, key),
             ReplicaEvent::WrongIsr(key) => self.isrs.check(key),
             ReplicaEvent::SyncDue {

@@ -176,7 +176,7 @@ impl Replicas {
     // ---- checkpoints
 
     /// Called when a log cannot be created before its directory's checkpoints are written.
-    pub fn on_checkpoint_wanted(&mut self, cx: &mut Context, io_queue: IoQueueId) {
+    pub fn on_checkpoint_needed(&mut self, cx: &mut Context, io_queue: IoQueueId) {
         if self.dirs.idle().contains(&io_queue) {
             self.write_checkpoints(cx, io_queue, ShutdownState::No);
         }

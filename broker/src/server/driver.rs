@@ -56,9 +56,9 @@ fn kind_of(event: &Event) -> &'static str {
             served(inbound.header.api_key).map_or("a node's request", |api| api.name)
         }
         Event::Connected(..) | Event::Disconnected(_) => "a connection's start or end",
-        Event::Visit(_) => "a Produce or a Fetch",
+        Event::ToShard(_) => "a Produce or a Fetch",
         Event::Referred(_) => "a shard's referrals",
-        Event::Lane(..) => "a lane's report",
+        Event::IoQueue(..) => "a lane's report",
         Event::Job(_) => "a job's result",
         Event::Reply(_) => "another node's answer",
         Event::ToQuorum(_) | Event::FromQuorum(_) => "an event of the other state machine",
@@ -272,7 +272,7 @@ impl Driver {
             }
             self.to_control_plane.pass_on(&mut effects, charge);
             for effect in &mut effects {
-                if let Effect::Lane(io_queue, jobs) = effect {
+                if let Effect::IoQueue(io_queue, jobs) = effect {
                     self.disks.enqueue(*io_queue, jobs, &mut used, None);
                 }
             }
@@ -446,7 +446,7 @@ impl<'a> DriverThread<'a> {
     fn respond_to_followers(&mut self, effects: &mut Vec<Effect>) {
         let driver = self.driver;
         let is_for_follower = |effect: &mut Effect| match effect {
-            Effect::Answer(
+            Effect::Response(
                 id,
                 Outbound {
                     response: Response::Fetch(_),
@@ -466,7 +466,7 @@ impl<'a> DriverThread<'a> {
     /// Lets the writes of this event be done inline, if it comes from a connection. Other events come from I/O queues
     /// and jobs, whose threads would have to wake another one anyway.
     fn allow_inline_writes(&mut self, event: &Event) {
-        let is_of_worker = matches!(event, Event::Request(..) | Event::Visit(_) | Event::Reply(_));
+        let is_of_worker = matches!(event, Event::Request(..) | Event::ToShard(_) | Event::Reply(_));
         self.left = (is_of_worker && self.driver.inline_writer.is_free()).then(WriterSet::default);
     }
 
@@ -478,7 +478,7 @@ impl<'a> DriverThread<'a> {
             self.execute(effect);
         }
         for effect in effects {
-            if let Effect::Lane(io_queue, jobs) = effect {
+            if let Effect::IoQueue(io_queue, jobs) = effect {
                 (self.driver.disks).enqueue(*io_queue, jobs, &mut self.unwoken, self.left.as_mut());
                 emptied(*io_queue, std::mem::take(jobs));
             }
@@ -510,7 +510,7 @@ impl RoutingDriver for DriverThread<'_> {
         self.allow_inline_writes(&first);
         let (driver, kind) = (self.driver, logged_kind(&first));
         let is_sender =
-            |own: &ConnectionId| matches!(&first, Event::Visit(message) if message.id.connection == *own);
+            |own: &ConnectionId| matches!(&first, Event::ToShard(message) if message.id.connection == *own);
         let sender = self.own.map(|(own, _)| own).filter(is_sender);
         let slot = driver.shards.slot(id);
         let deadline_ms = slot.with(|shard| {
@@ -576,16 +576,16 @@ impl RoutingDriver for DriverThread<'_> {
     fn execute(&mut self, effect: Effect) {
         let driver = self.driver;
         match effect {
-            Effect::Answer(id, response)
+            Effect::Response(id, response)
                 if driver.follower_sends.is_needed()
                     && matches!(response.response, Response::Produce(_) | Response::Fetch(_)) =>
             {
                 self.respond_after_followers(id, response)
             }
-            Effect::Answer(id, response) => {
+            Effect::Response(id, response) => {
                 self.with_mailbox(id.connection, |to| to.respond(id.sequence, Some(response)))
             }
-            Effect::NoAnswer(id) => self.with_mailbox(id.connection, |to| to.respond(id.sequence, None)),
+            Effect::NoResponse(id) => self.with_mailbox(id.connection, |to| to.respond(id.sequence, None)),
             Effect::Reached(id, stage) => self.with_mailbox(id.connection, |to| to.reach(id.sequence, stage)),
             Effect::Throttle(connection, until_ms) => {
                 self.with_mailbox(connection, |to| to.hold_until(until_ms))
@@ -600,7 +600,7 @@ impl RoutingDriver for DriverThread<'_> {
             Effect::Stopped => driver.note_end(Ok(())),
             Effect::Failed(why) => driver.note_end(Err(why)),
             // Its jobs were queued under the lock.
-            Effect::Lane(..) => {}
+            Effect::IoQueue(..) => {}
             Effect::Pass(_) | Effect::Part(..) => unreachable!("the router takes these effects"),
         }
     }

@@ -94,7 +94,7 @@ impl IoQueues {
                 let (to, waiters, runtime) = (to.clone(), Arc::clone(&waiters), runtime.clone());
                 let report = move |dones| {
                     let Some(to) = to.upgrade() else { return };
-                    to.submit(Event::Lane(io_queue, dones));
+                    to.submit(Event::IoQueue(io_queue, dones));
                     waiters.wake_all();
                 };
                 // While an inline write blocks its thread, it may be that no other thread polls the sockets. Spawning a

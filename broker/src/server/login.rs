@@ -122,7 +122,7 @@ async fn log_in(
         let limit = sasl.map_or(0, |sasl| sasl.max_receive_bytes);
         let frame = read_frame(socket, limit, permit).await?;
         match with_login_context(shared, listener, |validate| login.take(frame, validate)) {
-            LoginStep::Answer(reply) => send(socket, reply.to_bytes()).await?,
+            LoginStep::Response(reply) => send(socket, reply.to_bytes()).await?,
             LoginStep::In(reply, renewal) => {
                 send(socket, reply.to_bytes()).await?;
                 return Ok((login.take_introduction(), renewal));

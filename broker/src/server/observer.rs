@@ -45,11 +45,11 @@ struct LagTimestamps {
 #[derive(Default)]
 pub struct BrokerMetrics {
     /// The metrics from the control plane.
-    pub survey: MetricsSnapshot,
+    pub snapshot: MetricsSnapshot,
     /// The time of the snapshot, in milliseconds since 1970.
     pub now_ms: i64,
     /// The latencies of completed requests.
-    pub answered: Vec<RequestLatencies>,
+    pub latencies: Vec<RequestLatencies>,
     /// Errors in their responses.
     pub errors: Vec<ErrorCount>,
     /// Requests that were not supported, by the name of their API; `unknown` where the key is not one of Kafka's.
@@ -159,7 +159,7 @@ impl Observer {
         reading.gather().await;
         let mut snapshot = MetricsSnapshot::new(std::mem::take(&mut reading.known));
         let mut slice = TimeSlice::begin();
-        while driver.inspect(|control_plane| control_plane.survey(&mut snapshot)) {
+        while driver.inspect(|control_plane| control_plane.collect_metrics(&mut snapshot)) {
             slice.pass().await;
         }
         snapshot.add_placement(&mut reading.placement);
@@ -193,9 +193,9 @@ impl Observer {
         let (received_bytes, sent_bytes) = shared.meters.bytes();
         let request_bytes = shared.for_clients.memory.used();
         BrokerMetrics {
-            survey: snapshot,
+            snapshot,
             now_ms: unix_ms(),
-            answered: shared.meters.latencies(),
+            latencies: shared.meters.latencies(),
             errors: shared.meters.errors(),
             refused: shared.disconnects.refused(),
             clients: shared.clients.loads(),

@@ -58,6 +58,12 @@ impl AccessChecker {
         };
         let rules = &image.security.acls;
         authorizer.is_super(identity)
-            || authorizer.allows(&rules.ask(identity.principals(), from, operation, resource_type, name))
+            || authorizer.allows(&rules.authorize(
+                identity.principals(),
+                from,
+                operation,
+                resource_type,
+                name,
+            ))
     }
 }

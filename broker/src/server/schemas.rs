@@ -22,7 +22,7 @@ pub trait SchemaRegistry: Send + Sync {
     ///
     /// # Errors
     /// Why the schemas cannot be read at the moment.
-    fn judge(&self, uses: Vec<SchemaUse>) -> SchemaCheck<'_>;
+    fn validate(&self, uses: Vec<SchemaUse>) -> SchemaCheck<'_>;
 }
 
 /// Passes the result of a job to the state machine, and asks the registry first if that is necessary. Must be called
@@ -39,11 +39,11 @@ pub(super) fn submit(registry: Option<&Arc<dyn SchemaRegistry>>, done: JobDone, 
     tokio::spawn(async move {
         let verdicts = match registry {
             None => Err("this broker has no schema registry yet".to_owned()),
-            Some(registry) => timeout(REGISTRY_TIMEOUT, registry.judge(schemas))
+            Some(registry) => timeout(REGISTRY_TIMEOUT, registry.validate(schemas))
                 .await
                 .unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned())),
         };
-        prepared.judge(verdicts);
+        prepared.validate(verdicts);
         to.submit(Event::Job(JobDone::Prepared(prepared)));
     });
 }

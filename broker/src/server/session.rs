@@ -292,7 +292,7 @@ impl Session {
     fn continues_long_response(&self) -> bool {
         self.chunk.as_deref().is_some_and(|(_, chunk)| {
             let is_long = matches!(chunk.request, Request::Rest(_))
-                || self.order.unfinished_answer_bytes() >= GATHERED_BYTES_MAX;
+                || self.order.unfinished_response_bytes() >= GATHERED_BYTES_MAX;
             is_long
                 && self
                     .in_flight
@@ -362,7 +362,7 @@ impl Session {
                 self.report_reading_follower(now);
             }
             self.charge_unsent(written)?;
-        } else if self.has_unsent || self.order.unfinished_answer_bytes() > 0 {
+        } else if self.has_unsent || self.order.unfinished_response_bytes() > 0 {
             self.charge_unsent(0)?;
         }
         if self.close_reason.is_some() {
@@ -385,7 +385,7 @@ impl Session {
     /// Charges an unfinished response, and those that the socket did not accept, to the budget of all connections.
     fn charge_unsent(&mut self, written: usize) -> Result<(), DisconnectReason> {
         let unsent = &self.shared.unsent;
-        let unfinished = self.order.unfinished_answer_bytes();
+        let unfinished = self.order.unfinished_response_bytes();
         // The client cannot read an unfinished response, so its growth counts as the client's progress.
         let before = std::mem::replace(&mut self.unfinished_bytes, unfinished);
         let grown = unfinished.saturating_sub(before);
@@ -489,7 +489,7 @@ impl Session {
                     }
                 }
             }
-            if let Some(chunk) = self.order.answer(sequence, response) {
+            if let Some(chunk) = self.order.respond(sequence, response) {
                 self.chunk = Some(Box::new((sequence, chunk)));
             }
         }
@@ -559,7 +559,7 @@ impl Session {
             };
             progress = true;
             if self.take_introduction(&frame) {
-                let _ = self.order.answer(sequence, None);
+                let _ = self.order.respond(sequence, None);
                 continue;
             }
             let bytes = frame.len();
@@ -587,7 +587,7 @@ impl Session {
                 Ok(inbound)
                     if self.exceeded_limit.is_some() && !GUEST_APIS.contains(&inbound.header.api_key) =>
                 {
-                    let _ = self.order.answer(sequence, None);
+                    let _ = self.order.respond(sequence, None);
                     let reason = self.exceeded_limit.take().unwrap_or(DisconnectReason::TooMany);
                     self.end(reason);
                 }
@@ -623,7 +623,7 @@ impl Session {
                     }
                 }
                 Err(refusal) => {
-                    let _ = self.order.answer(sequence, None);
+                    let _ = self.order.respond(sequence, None);
                     self.end(DisconnectReason::Refused(Box::new(refusal)));
                 }
             }
@@ -688,11 +688,11 @@ impl Session {
         };
         match taken {
             RenewalStep::Pass => return Some(inbound),
-            RenewalStep::Answer(response) => {
-                let _ = self.order.answer(sequence, Some(reply(response)));
+            RenewalStep::Response(response) => {
+                let _ = self.order.respond(sequence, Some(reply(response)));
             }
             RenewalStep::End(response, failure) => {
-                let _ = self.order.answer(sequence, response.map(reply));
+                let _ = self.order.respond(sequence, response.map(reply));
                 let is_node = inbound.header.client_id == Some(BROKER_CLIENT_ID);
                 self.end(match failure {
                     LoginFailure::Expired(_) if is_node => DisconnectReason::NodeLoginEnded,

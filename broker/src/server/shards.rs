@@ -146,7 +146,7 @@ impl WaitTime {
 impl ControlPlaneGuard<'_> {
     /// Returns the borrowed shards. `on_returned` gets the deadline of each, and returns the one for its timer.
     pub(super) fn return_shards(&mut self, mut on_returned: impl FnMut(ShardId, Option<u64>) -> Option<u64>) {
-        for guard in self.control_plane.return_loans() {
+        for guard in self.control_plane.return_shards() {
             let (id, slot) = (guard.shard(), self.shards.slot(guard.shard()));
             slot.alarm.fire_by(on_returned(id, slot.take_back(guard)));
         }

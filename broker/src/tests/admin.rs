@@ -23,7 +23,7 @@ fn metadata(harness: &mut Harness, version: i16, names: Option<&[&'static str]>)
         topics,
         ..Default::default()
     };
-    expect_response!(Metadata, harness.ask(version, &request))
+    expect_response!(Metadata, harness.call(version, &request))
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn auto_creation_is_bounded_and_the_next_request_creates_the_rest() {
         ..Default::default()
     };
     for exist in [100, 200, 250] {
-        let response = expect_response!(Metadata, harness.ask(9, &request));
+        let response = expect_response!(Metadata, harness.call(9, &request));
         let found = response
             .topics
             .iter()
@@ -102,7 +102,7 @@ fn authorized_operations_are_listed_only_on_request() {
         include_topic_authorized_operations: true,
         ..Default::default()
     };
-    let response = expect_response!(Metadata, harness.ask(8, &request));
+    let response = expect_response!(Metadata, harness.call(8, &request));
     assert_eq!(
         (
             response.cluster_authorized_operations,
@@ -126,7 +126,7 @@ fn authorized_operations_are_listed_only_on_request() {
         include_topic_authorized_operations: true,
         ..Default::default()
     };
-    let response = expect_response!(Metadata, harness.ask(12, &request));
+    let response = expect_response!(Metadata, harness.call(12, &request));
     let told = response
         .topics
         .iter()
@@ -136,7 +136,7 @@ fn authorized_operations_are_listed_only_on_request() {
         topics: vec![TopicRequest { name: "a/b".into() }],
         ..Default::default()
     };
-    let response = expect_response!(DescribeTopicPartitions, harness.ask(0, &request));
+    let response = expect_response!(DescribeTopicPartitions, harness.call(0, &request));
     assert_eq!(response.topics[0].topic_authorized_operations, 3576);
 }
 
@@ -151,7 +151,7 @@ fn every_version_of_api_versions_and_metadata_gets_a_response() {
             ..Default::default()
         };
         assert_eq!(
-            expect_response!(ApiVersions, harness.ask(version, &request)).error_code,
+            expect_response!(ApiVersions, harness.call(version, &request)).error_code,
             ErrorCode::NONE
         );
     }
@@ -190,7 +190,7 @@ fn a_topic_is_created_once_and_grows_but_never_shrinks() {
             timeout_ms: 1_000,
             ..Default::default()
         };
-        let response = expect_response!(CreatePartitions, harness.ask(3, &request));
+        let response = expect_response!(CreatePartitions, harness.call(3, &request));
         assert_eq!(response.results[0].error_code, expected);
     }
     assert_eq!(metadata(&mut harness, 12, None).topics[0].partitions.len(), 3);
@@ -214,7 +214,7 @@ fn a_setting_that_is_altered_is_described_and_obeyed() {
         resources: vec![resource],
         ..Default::default()
     };
-    let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request));
+    let response = expect_response!(IncrementalAlterConfigs, harness.call(1, &request));
     assert_eq!(response.responses[0].error_code, ErrorCode::NONE);
     let resource = DescribeConfigsResource {
         resource_type: 2,
@@ -225,7 +225,7 @@ fn a_setting_that_is_altered_is_described_and_obeyed() {
         resources: vec![resource],
         ..Default::default()
     };
-    let response = expect_response!(DescribeConfigs, harness.ask(4, &request));
+    let response = expect_response!(DescribeConfigs, harness.call(4, &request));
     let config = &response.results[0].configs[0];
     assert_eq!((config.value.as_deref(), config.config_source), (Some("1234"), 1));
     let replicas = harness.state_machines.node.replicas();
@@ -248,7 +248,7 @@ fn every_setting_of_a_topic_is_described_in_every_version() {
             include_synonyms: version >= 1,
             include_documentation: version >= 3,
         };
-        let response = expect_response!(DescribeConfigs, harness.ask(version, &request));
+        let response = expect_response!(DescribeConfigs, harness.call(version, &request));
         let configs = &response.results[0].configs;
         let policy = configs
             .iter()
@@ -272,7 +272,7 @@ fn producer_ids_are_given_out_once_even_over_a_restart() {
             transactional_id: None,
             ..Default::default()
         };
-        let response = expect_response!(InitProducerId, harness.ask(4, &request));
+        let response = expect_response!(InitProducerId, harness.call(4, &request));
         assert_eq!(response.error_code, ErrorCode::NONE);
         response.producer_id
     };

@@ -55,7 +55,7 @@ fn put(harness: &mut Harness, partition: i32, key: &str, value: Option<&str>) {
     );
     let request = produce(-1, &[(partition, Records::from(batch.finish().to_bytes()))]);
     assert_eq!(
-        partitions_of(harness.ask(9, &request))[0].error_code,
+        partitions_of(harness.call(9, &request))[0].error_code,
         ErrorCode::NONE
     );
 }
@@ -63,7 +63,7 @@ fn put(harness: &mut Harness, partition: i32, key: &str, value: Option<&str>) {
 fn ask(harness: &mut Harness, step: i8) -> BackupResponse {
     expect_response!(
         Backup,
-        harness.ask(
+        harness.call(
             0,
             &BackupRequest {
                 step,
@@ -209,7 +209,7 @@ fn a_slow_log_has_few_chunks_and_a_fast_one_a_tier() {
     sync(&mut harness);
     let newest = names().pop().unwrap();
     let [slow, fast] = [0, 1].map(|partition| log_in(&newest, key(&harness, partition)));
-    assert!(slow.pieces.len() < 8 && slow.pointer().is_empty(), "{slow:?}");
+    assert!(slow.chunks.len() < 8 && slow.pointer().is_empty(), "{slow:?}");
     assert_eq!((keys(&harness).len(), fast.pointer().end), (100, 18));
     assert_eq!(read(&newest, key(&harness, 1)).unwrap().len(), 20);
 }
@@ -269,7 +269,7 @@ fn records_that_are_deleted_after_the_cut_are_in_the_backup() {
         }],
         timeout_ms: 1_000,
     };
-    let deleted = expect_response!(DeleteRecords, harness.ask(2, &request));
+    let deleted = expect_response!(DeleteRecords, harness.call(2, &request));
     assert_eq!(deleted.topics[0].partitions[0].low_watermark, 2);
     harness.pass_ms(10);
     go_on(&mut harness);

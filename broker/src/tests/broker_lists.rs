@@ -35,7 +35,7 @@ fn beside_broker_2(topic: &str, replicas: &[&[i32]], settings: &[(&str, &str)]) 
     });
     request.topics[0].replication_factor = -1;
     request.topics[0].assignments = assignments.collect();
-    let created = expect_response!(CreateTopics, harness.ask(7, &request));
+    let created = expect_response!(CreateTopics, harness.call(7, &request));
     assert_eq!(created.topics[0].error_code, ErrorCode::NONE);
     harness.pass_ms(200);
     harness
@@ -94,7 +94,7 @@ fn request_for_t() -> MetadataRequest {
 }
 
 fn metadata(harness: &mut Harness, version: i16) -> MetadataResponse {
-    expect_response!(Metadata, harness.ask(version, &request_for_t()))
+    expect_response!(Metadata, harness.call(version, &request_for_t()))
 }
 
 /// The listed brokers and the controller, on which all versions of Metadata and DescribeCluster have to agree.
@@ -106,7 +106,7 @@ fn listed(harness: &mut Harness) -> (Vec<i32>, i32) {
     }
     for version in 0..=2 {
         let request = DescribeClusterRequest::default();
-        let cluster = expect_response!(DescribeCluster, harness.ask(version, &request));
+        let cluster = expect_response!(DescribeCluster, harness.call(version, &request));
         let unfenced = cluster.brokers.iter().filter(|broker| !broker.is_fenced);
         assert_eq!(Vec::from_iter(unfenced.map(|broker| broker.broker_id)), ids);
         assert_eq!(cluster.controller_id, first.controller_id);
@@ -124,7 +124,7 @@ fn a_fenced_broker_loses_its_partitions_at_once_and_stays_listed_as_long_as_in_k
         include_fenced_brokers: true,
         ..Default::default()
     };
-    let cluster = expect_response!(DescribeCluster, harness.ask(2, &with_fenced));
+    let cluster = expect_response!(DescribeCluster, harness.call(2, &with_fenced));
     assert!(cluster.brokers[1].is_fenced);
     harness.pass_ms(STAYS_LISTED_MS - 1);
     assert_eq!(listed(&mut harness), (vec![1, 2], 1));
@@ -151,7 +151,7 @@ fn klamms_own_client_is_not_told_of_a_fenced_broker() {
     let crate::codec::Request::ApiVersions(greeting) = crate::codec::decode(greeting).unwrap().request else {
         panic!("a client begins with ApiVersions");
     };
-    harness.ask::<ApiVersionsRequest>(3, &greeting);
+    harness.call::<ApiVersionsRequest>(3, &greeting);
     fence(&mut harness, 2);
     assert_eq!(listed(&mut harness), (vec![1], 1));
 }
@@ -173,7 +173,7 @@ fn a_stopping_broker_stays_listed_for_a_while_if_it_coordinates_transactions() {
     for has_transactions in [false, true] {
         let mut harness = beside_broker_2("t", &[&[1, 2]], &[]);
         if has_transactions {
-            expect_response!(EndTxn, harness.ask(3, &EndTxnRequest::default()));
+            expect_response!(EndTxn, harness.call(3, &EndTxnRequest::default()));
         }
         harness.event(Event::Shutdown);
         harness.pass_ms(500);
@@ -247,7 +247,7 @@ fn a_leader_without_the_clients_listener_is_not_named() {
         assert_eq!(partition.offline_replicas, [2]);
     }
     let request = DescribeTopicPartitionsRequest::default();
-    let described = expect_response!(DescribeTopicPartitions, harness.ask(0, &request));
+    let described = expect_response!(DescribeTopicPartitions, harness.call(0, &request));
     let partition = &described.topics[0].partitions[0];
     assert_eq!((partition.leader_id, partition.error_code), (-1, ErrorCode::NONE));
 }
@@ -256,17 +256,17 @@ fn a_leader_without_the_clients_listener_is_not_named() {
 fn a_misdirected_request_gets_the_address_of_the_leader_once() {
     let mut harness = beside_broker_2("t", &[&[2, 1], &[2, 1], &[2, 1]], &[]);
     let batches = [0, 1, 2].map(|partition| (partition, batch(&["a"])));
-    let response = expect_response!(Produce, harness.ask(10, &produce_to("t", 1, &batches)));
+    let response = expect_response!(Produce, harness.call(10, &produce_to("t", 1, &batches)));
     let endpoints = response.node_endpoints.iter();
     let endpoints = Vec::from_iter(endpoints.map(|node| (node.node_id, &*node.host, node.port)));
     assert_eq!(endpoints, [(2, "two", 9092)]);
     let mut request = fetch(0, 0, 0);
     request.topics[0].topic_id = harness.state_machines.node.topic_id("t").0;
     request.topics[0].topic = "".into();
-    let response = fetched(harness.ask(16, &request));
+    let response = fetched(harness.call(16, &request));
     assert_eq!(response.responses[0].partitions[0].current_leader.leader_id, 2);
     assert_eq!(&*response.node_endpoints[0].host, "two");
-    let older = fetched(harness.ask(15, &request));
+    let older = fetched(harness.call(15, &request));
     assert_eq!(older.node_endpoints, []);
     assert_eq!(older.responses[0].partitions[0].current_leader.leader_id, -1);
 }
@@ -294,7 +294,7 @@ fn metadata_waits_for_the_successor_of_a_lost_leader() {
         topics: None,
         ..Default::default()
     };
-    let all = expect_response!(Metadata, harness.ask(12, &all));
+    let all = expect_response!(Metadata, harness.call(12, &all));
     assert_eq!(all.topics[0].partitions[0].leader_id, -1, "a tool does not wait");
     fence(&mut harness, 2);
     let response = expect_response!(Metadata, harness.take_response(waiting).unwrap());

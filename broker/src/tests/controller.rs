@@ -53,7 +53,7 @@ fn requests_count_for_the_controllers_backlog_until_they_are_decided_even_if_the
     }
     harness.pass_ms(2_000);
     let code = |harness: &mut Harness| {
-        expect_response!(CreateTopics, harness.ask(5, &create("u".into()))).topics[0].error_code
+        expect_response!(CreateTopics, harness.call(5, &create("u".into()))).topics[0].error_code
     };
     assert_eq!(code(&mut harness), ErrorCode::REQUEST_TIMED_OUT);
     harness.resume_io_queues();
@@ -72,7 +72,7 @@ fn requests_that_wait_for_a_controller_on_another_node_are_bounded() {
         let asked = harness.send(5, &create("t".into()));
         assert!(harness.take_response(asked).is_none(), "{number}");
     }
-    let response = expect_response!(CreateTopics, harness.ask(5, &create("t".into())));
+    let response = expect_response!(CreateTopics, harness.call(5, &create("t".into())));
     assert_eq!(response.topics[0].error_code, ErrorCode::NOT_CONTROLLER);
 }
 
@@ -104,7 +104,7 @@ pub(super) fn enlarge(harness: &mut Harness, count: i32) -> ErrorCode {
         }],
         ..Default::default()
     };
-    expect_response!(CreatePartitions, harness.ask(3, &request)).results[0].error_code
+    expect_response!(CreatePartitions, harness.call(3, &request)).results[0].error_code
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn alter_metrics(harness: &mut Harness, subscriptions: usize, config_operation: 
         resources: resources.collect(),
         validate_only: false,
     };
-    let responses = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request)).responses;
+    let responses = expect_response!(IncrementalAlterConfigs, harness.call(1, &request)).responses;
     let (changed, refused): (Vec<_>, Vec<_>) = responses.iter().partition(|one| one.error_code.is_none());
     assert!(
         refused
@@ -169,7 +169,7 @@ fn the_quorum_is_described_in_every_version() {
         }],
     };
     for version in 0..=2 {
-        let response = expect_response!(DescribeQuorum, harness.ask(version, &request));
+        let response = expect_response!(DescribeQuorum, harness.call(version, &request));
         assert_eq!(response.topics[0].partitions[0].current_voters[0].replica_id, 1);
     }
 }
@@ -186,7 +186,7 @@ fn one_request_changes_a_bounded_number_of_users() {
             deletions: deletions.collect(),
             upsertions: Vec::new(),
         };
-        expect_response!(AlterUserScramCredentials, harness.ask(0, &request)).results[0].error_code
+        expect_response!(AlterUserScramCredentials, harness.call(0, &request)).results[0].error_code
     });
     assert_eq!(
         codes,

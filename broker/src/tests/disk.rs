@@ -33,7 +33,7 @@ pub(super) fn harness() -> Harness {
 }
 
 fn append(harness: &mut Harness, partition: i32, value: &str) -> ErrorCode {
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(partition, batch(&[value]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(partition, batch(&[value]))])));
     response[0].error_code
 }
 
@@ -64,7 +64,7 @@ fn commit(harness: &mut Harness) -> ErrorCode {
         }],
         ..Default::default()
     };
-    let response = expect_response!(OffsetCommit, harness.ask(8, &request));
+    let response = expect_response!(OffsetCommit, harness.call(8, &request));
     response.topics[0].partitions[0].error_code
 }
 
@@ -142,7 +142,7 @@ fn a_batch_does_not_overtake_one_that_found_no_space() {
             .producer(9, epoch, sequence)
             .append(1_700_000_000_000, None, Some(b"v"));
         let records = Records::from(batch.finish().to_bytes());
-        partitions_of(harness.ask(9, &produce(-1, &[(0, records)])))[0].error_code
+        partitions_of(harness.call(9, &produce(-1, &[(0, records)])))[0].error_code
     };
     assert_eq!(send(&mut harness, 0, 0), STORAGE);
     assert_eq!(send(&mut harness, 0, 1), STORAGE);
@@ -319,7 +319,7 @@ fn a_topic_whose_logs_find_no_space_at_first_has_them_later() {
             continue;
         }
         let request = super::log::produce_to("new", -1, &[(0, batch(&["a"])), (1, batch(&["a"]))]);
-        let response = partitions_of(harness.ask(9, &request));
+        let response = partitions_of(harness.call(9, &request));
         let codes: Vec<_> = response.iter().map(|partition| partition.error_code).collect();
         assert_eq!(codes, [NONE, NONE], "call {call}");
     }
@@ -422,7 +422,7 @@ fn without_descriptors_records_still_go_into_logs_that_are_open() {
     harness.disk.set_out_of_descriptors(false);
     harness.pass_ms(2_000);
     let request = super::log::produce_to("new", -1, &[(0, batch(&["a"])), (1, batch(&["a"]))]);
-    let codes = partitions_of(harness.ask(9, &request)).into_iter();
+    let codes = partitions_of(harness.call(9, &request)).into_iter();
     assert_eq!(
         codes.map(|partition| partition.error_code).collect::<Vec<_>>(),
         [NONE, NONE]
@@ -485,7 +485,7 @@ fn a_removed_directory_is_noticed_and_the_other_keeps_working() {
     // As in Kafka, a failed directory has an error code in place of its partitions.
     let dirs = expect_response!(
         DescribeLogDirs,
-        harness.ask(4, &DescribeLogDirsRequest { topics: None })
+        harness.call(4, &DescribeLogDirsRequest { topics: None })
     )
     .results;
     let told = Vec::from_iter(dirs.iter().map(|dir| (dir.error_code, dir.topics.len())));
@@ -508,7 +508,7 @@ fn a_folder_that_is_removed_under_a_producer_costs_only_its_records() {
     assert_eq!(append(&mut harness, 0, &large), STORAGE);
     harness.pass_ms(1_000);
     assert_eq!(harness.failed, None);
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["next"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["next"]))])));
     assert_eq!((response[0].error_code, response[0].base_offset), (NONE, 1));
     let losses = harness.names("/a/klamm-lost");
     assert!(
@@ -598,7 +598,7 @@ fn a_directory_in_place_of_a_file_of_a_log_takes_only_that_partition_out_of_serv
         assert_eq!(append(&mut harness, 1, "a"), NONE);
         let other = |harness: &mut Harness| {
             let request = produce_to("u", -1, &[(0, batch(&["a"])), (1, batch(&["a"]))]);
-            let responses = partitions_of(harness.ask(9, &request));
+            let responses = partitions_of(harness.call(9, &request));
             responses
                 .iter()
                 .map(|response| response.error_code)
@@ -641,10 +641,10 @@ fn told(harness: &mut Harness) -> (State, Option<(i64, i64)>) {
         }]),
         ..Default::default()
     };
-    let mut metadata = expect_response!(Metadata, harness.ask(12, &request));
+    let mut metadata = expect_response!(Metadata, harness.call(12, &request));
     let partition = metadata.topics.remove(0).partitions.remove(1);
     let request = DescribeLogDirsRequest { topics: None };
-    let dirs = expect_response!(DescribeLogDirs, harness.ask(4, &request)).results;
+    let dirs = expect_response!(DescribeLogDirs, harness.call(4, &request)).results;
     assert_eq!((&*dirs[1].log_dir, dirs[1].error_code), ("/b", NONE));
     let in_dir = dirs[1].topics.iter().flat_map(|topic| &topic.partitions);
     let in_dir: Vec<_> = in_dir
@@ -789,7 +789,7 @@ fn logs_of_a_directory_that_is_not_there_are_not_made_anew_and_empty() {
         assert_eq!(append(&mut harness, 0, "a"), NONE);
         harness.create_topic(topic, 2, &[]);
         let request = super::log::produce_to(topic, -1, &[(0, batch(&["a"])), (1, batch(&["a"]))]);
-        let response = partitions_of(harness.ask(9, &request));
+        let response = partitions_of(harness.call(9, &request));
         assert!(
             response.iter().all(|partition| partition.error_code == NONE),
             "{response:?}"
@@ -879,7 +879,7 @@ fn a_log_that_was_created_while_a_directory_was_away_beats_the_one_that_comes_ba
         .unwrap();
     harness.pass_ms(5_000);
     harness.create_topic("new", 1, &[]);
-    harness.ask(9, &produce_to("new", -1, &[(0, batch(&["a"]))]));
+    harness.call(9, &produce_to("new", -1, &[(0, batch(&["a"]))]));
     let mark = sys::read_all(&*harness.fs, Path::new("/a/new-0/replacement"), 100).unwrap();
     copy(&harness, "/elsewhere/t-1", "/a/t-1");
     sys::replace(&*harness.fs, Path::new("/a/t-1/replacement"), mark.into()).unwrap();

@@ -23,7 +23,7 @@ fn update(node: &mut Harness, feature: &'static str, level: i16, upgrade_type: i
         }],
         ..Default::default()
     };
-    let response = expect_response!(UpdateFeatures, node.ask(2, &request));
+    let response = expect_response!(UpdateFeatures, node.call(2, &request));
     response.error_message.unwrap_or_default().to_string()
 }
 
@@ -34,7 +34,7 @@ fn told(node: &mut Harness, feature: &str) -> (Option<i16>, i64) {
         client_software_version: "1".into(),
         ..Default::default()
     };
-    let response = expect_response!(ApiVersions, node.ask(4, &request));
+    let response = expect_response!(ApiVersions, node.call(4, &request));
     let found = response
         .finalized_features
         .iter()
@@ -53,7 +53,7 @@ fn served(node: &mut Harness) -> [bool; 3] {
                 group_ids: vec!["g".into()],
                 ..Default::default()
             };
-            let response = expect_response!($api, node.ask($version, &request));
+            let response = expect_response!($api, node.call($version, &request));
             response.groups[0].error_code != ErrorCode::UNSUPPORTED_VERSION
         }};
     }

@@ -21,7 +21,7 @@ fn a_fetch_of_far_more_partitions_than_exist_is_refused_also_if_a_session_collec
         });
         request.topics[0].partitions = partitions.collect();
         (request.session_id, request.session_epoch) = (session_id, session_epoch);
-        let response = fetched(harness.ask(11, &request));
+        let response = fetched(harness.call(11, &request));
         (response.error_code, response.session_id)
     };
     assert_eq!(ask(0..10_001, 0, -1).0, ErrorCode::NONE);
@@ -75,7 +75,7 @@ fn a_partition_that_a_fetch_repeats_is_read_once_at_its_first_place_and_from_its
     for epoch in [-1, 0] {
         let mut request = fetch_of(&topics, (0, epoch));
         request.topics[2].partitions[1].fetch_offset = 1;
-        let response = fetched(harness.ask(11, &request));
+        let response = fetched(harness.call(11, &request));
         assert_eq!(response_partitions(&response), ["t-0", "u-0", "t-1"]);
         assert_eq!(values(&response), ["b"]);
     }
@@ -86,7 +86,7 @@ fn a_session_does_not_repeat_many_errors_for_a_request_that_names_nothing() {
     let mut harness = Harness::new(&[("klamm.shards", "1")]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
-    let mut ask = |request: &FetchRequest| fetched(harness.ask(11, request));
+    let mut ask = |request: &FetchRequest| fetched(harness.call(11, request));
     let many: Vec<i32> = (0..101).collect();
     let full = |gone| fetch_of(&[("t", &[0]), ("gone", gone)], (0, 0));
 
@@ -128,7 +128,8 @@ fn a_session_ends_ten_seconds_after_its_connection_unless_another_one_takes_it_u
         fetched(harness.take_response(asked).unwrap()).session_id
     });
     harness.event(crate::Event::Disconnected(other));
-    let go_on = |harness: &mut Harness, session| fetched(harness.ask(11, &fetch_of(&[], session))).error_code;
+    let go_on =
+        |harness: &mut Harness, session| fetched(harness.call(11, &fetch_of(&[], session))).error_code;
     harness.pass_ms(9_000);
     assert_eq!(go_on(&mut harness, (taken, 1)), ErrorCode::NONE);
     harness.pass_ms(2_000);
@@ -144,11 +145,11 @@ fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
     let mut harness = Harness::new(&[]);
     let mut request = fetch(0, 0, 1);
     request.session_epoch = 0;
-    let session = fetched(harness.ask(11, &request)).session_id;
+    let session = fetched(harness.call(11, &request)).session_id;
     request.topics[0].topic = "x".repeat(250).into();
-    assert_eq!(fetched(harness.ask(11, &request)).session_id, 0);
+    assert_eq!(fetched(harness.call(11, &request)).session_id, 0);
     (request.session_id, request.session_epoch) = (session, 1);
-    let refused = fetched(harness.ask(11, &request));
+    let refused = fetched(harness.call(11, &request));
     assert_eq!(refused.error_code, ErrorCode::INVALID_REQUEST);
 }
 
@@ -191,7 +192,7 @@ fn a_fetch_whose_time_is_over_responds_with_what_there_is() {
 fn a_fetch_behind_the_end_is_out_of_range_at_once_and_carries_empty_records() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
-    let response = fetched(harness.ask(11, &fetch(5, 10_000, 1)));
+    let response = fetched(harness.call(11, &fetch(5, 10_000, 1)));
     let partition = &response.responses[0].partitions[0];
     assert_eq!(partition.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert!(partition.records.as_ref().is_some_and(Records::is_empty));
@@ -205,7 +206,7 @@ fn at_least_one_batch_is_fetched_whatever_its_size() {
     append(&mut harness, &["b"]);
     let mut request = fetch(0, 0, 1);
     request.max_bytes = 1;
-    assert_eq!(values(&fetched(harness.ask(11, &request))), ["a"]);
+    assert_eq!(values(&fetched(harness.call(11, &request))), ["a"]);
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn nothing_is_fetched_that_the_writer_has_not_written() {
     harness.create_topic("t", 1, &[]);
     harness.stall_io_queues();
     harness.send(9, &produce(-1, &[(0, batch(&["a"]))]));
-    let response = fetched(harness.ask(11, &fetch(0, 0, 1)));
+    let response = fetched(harness.call(11, &fetch(0, 0, 1)));
     assert_eq!(values(&response), Vec::<String>::new());
     assert_eq!(response.responses[0].partitions[0].high_watermark, 0);
 }
@@ -266,7 +267,7 @@ fn a_fetch_session_responds_with_exactly_the_changed_partitions() {
         session_epoch: 0,
         ..fetch(0, 0, 1)
     };
-    let begun = fetched(harness.ask(11, &full));
+    let begun = fetched(harness.call(11, &full));
     assert_ne!(begun.session_id, 0);
     let next = |epoch| FetchRequest {
         session_id: begun.session_id,
@@ -274,10 +275,10 @@ fn a_fetch_session_responds_with_exactly_the_changed_partitions() {
         topics: Vec::new(),
         ..fetch(0, 0, 1)
     };
-    assert!(fetched(harness.ask(11, &next(1))).responses.is_empty());
+    assert!(fetched(harness.call(11, &next(1))).responses.is_empty());
     append(&mut harness, &["a"]);
-    assert_eq!(values(&fetched(harness.ask(11, &next(2)))), ["a"]);
-    let stale = fetched(harness.ask(11, &next(2)));
+    assert_eq!(values(&fetched(harness.call(11, &next(2)))), ["a"]);
+    let stale = fetched(harness.call(11, &next(2)));
     assert_eq!(stale.error_code, ErrorCode::INVALID_FETCH_SESSION_EPOCH);
 }
 
@@ -291,7 +292,7 @@ fn a_fetch_does_not_wait_if_more_bytes_are_readable_than_fit_into_its_response()
     }
     let mut request = fetch(0, 10_000, 1 << 20);
     request.topics[0].partitions[0].partition_max_bytes = 3 * batch(&["a"]).len() as i32 + 10;
-    assert_eq!(values(&fetched(harness.ask(11, &request))).len(), 3);
+    assert_eq!(values(&fetched(harness.call(11, &request))).len(), 3);
     request.topics[0].partitions[0].fetch_offset = 8;
     let sequence = harness.send(11, &request);
     assert!(
@@ -306,7 +307,7 @@ fn what_is_not_in_memory_is_read_from_the_disk_and_waited_for_all_the_same() {
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
     let mut harness = harness.restart();
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["a"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["a"]);
     let one = batch(&["a"]).len() as i32;
     let request = harness.send(11, &fetch(0, 10_000, 2 * one));
     assert!(

@@ -47,7 +47,7 @@ fn a_controller_that_hangs_delays_the_requests_for_a_topic_only_once() {
     let waiting = harness.send(12, &naming("t"));
     harness.pass_ms(CREATION_WAIT_MS + 50);
     let first = harness.take_response(waiting).unwrap();
-    for response in [first, harness.ask(12, &naming("t"))] {
+    for response in [first, harness.call(12, &naming("t"))] {
         let code = expect_response!(Metadata, response).topics[0].error_code;
         assert_eq!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
@@ -57,7 +57,7 @@ fn a_controller_that_hangs_delays_the_requests_for_a_topic_only_once() {
 fn a_refused_creation_ends_the_wait() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("a.b", 1, &[]);
-    let colliding = expect_response!(Metadata, harness.ask(12, &naming("a_b")));
+    let colliding = expect_response!(Metadata, harness.call(12, &naming("a_b")));
     assert_eq!(
         colliding.topics[0].error_code,
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
@@ -83,7 +83,7 @@ fn the_first_request_for_each_kind_of_coordinator_finds_it() {
             coordinator_keys: vec!["k".into()],
             ..Default::default()
         };
-        let found = &expect_response!(FindCoordinator, harness.ask(6, &request)).coordinators[0];
+        let found = &expect_response!(FindCoordinator, harness.call(6, &request)).coordinators[0];
         assert_eq!((found.error_code, found.node_id), (ErrorCode::NONE, 1));
     }
 }
@@ -99,7 +99,7 @@ fn the_first_group_and_the_first_transaction_wait_for_their_coordinators_logs() 
         key_type: 1,
         ..Default::default()
     };
-    harness.ask(2, &find);
+    harness.call(2, &find);
     let init = InitProducerIdRequest {
         transactional_id: Some("x".into()),
         transaction_timeout_ms: 60_000,

@@ -24,7 +24,7 @@ fn a_deleted_first_user_stays_deleted_and_a_further_one_is_made() {
         }],
         ..Default::default()
     };
-    harness.ask(0, &request);
+    harness.call(0, &request);
     let both = format!("{ann};SCRAM-SHA-256=[name=bob,password=b]");
     harness.settings.push(("klamm.users".into(), both));
     let harness = harness.restart();

@@ -202,7 +202,7 @@ fn a_broker_that_is_more_than_one_release_behind_cannot_register() {
 fn a_follower_that_gets_no_closer_to_its_leader_is_reported() {
     let stuck = |harness: &Harness| {
         let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
-        while harness.state_machines.node.survey(&mut snapshot) {}
+        while harness.state_machines.node.collect_metrics(&mut snapshot) {}
         snapshot.stuck_replicas.into_iter().collect::<Vec<_>>()
     };
     for (gain, expected) in [(1, vec![]), (-1, vec![(BrokerId(2), 1)])] {
@@ -335,7 +335,7 @@ fn a_follower_is_warned_of_missed_tombstones_before_its_epoch_is_known() {
     request.topics[0].topic = "".into();
     let is_warned = [-1, 2].map(|replica_id| {
         request.replica_state.replica_id = replica_id;
-        fetched(harness.ask(15, &request)).responses[0].partitions[0]
+        fetched(harness.call(15, &request)).responses[0].partitions[0]
             .extension
             .lacks_expirable
     });
@@ -358,7 +358,7 @@ fn follower_fetch(harness: &Harness, log: std::ops::Range<i64>, last_epoch: i32)
 /// The response to a [`follower_fetch`].
 fn copy(harness: &mut Harness, log: std::ops::Range<i64>, last_epoch: i32) -> PartitionData {
     let request = follower_fetch(harness, log, last_epoch);
-    fetched(harness.ask(15, &request)).responses[0].partitions[0].clone()
+    fetched(harness.call(15, &request)).responses[0].partitions[0].clone()
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn the_waiting_fetch_of_a_killed_follower_does_not_speak_for_its_next_process() 
     idle::create(&mut harness, "t", 1, &[1, 2]);
     let mut request = follower_fetch(&harness, 0..0, -1);
     request.session_epoch = 0;
-    request.session_id = fetched(harness.ask(15, &request)).session_id;
+    request.session_id = fetched(harness.call(15, &request)).session_id;
     (request.session_epoch, request.max_wait_ms, request.topics) = (1, 10_000, Vec::new());
     let waiting = harness.send(15, &request);
     harness.pass_ms(3_000);
@@ -399,7 +399,7 @@ fn a_follower_gets_a_record_while_the_leader_syncs_it() {
     let writes = std::mem::take(&mut harness.stalled);
     harness.stall_io_queues();
     for (io_queue, jobs) in writes {
-        harness.event(Event::Lane(
+        harness.event(Event::IoQueue(
             io_queue,
             klamm_storage::io_queue::run(&harness.fs, jobs),
         ));
@@ -422,7 +422,7 @@ fn a_follower_syncs_a_transaction_only_if_it_is_being_added_to_a_single_replica(
         partition_index: 0,
         broker_ids: vec![2],
     }];
-    added.ask(7, &request);
+    added.call(7, &request);
     assign(&mut added);
     for (mut harness, synced_end) in [(added, 1), (follower(), 0)] {
         let mut builder = BatchBuilder::new(Compression::None);
@@ -462,7 +462,7 @@ fn assign(harness: &mut Harness) {
         }],
         ..Default::default()
     };
-    let response = expect_response!(AlterPartitionReassignments, harness.ask(0, &request));
+    let response = expect_response!(AlterPartitionReassignments, harness.call(0, &request));
     assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::NONE);
 }
 
@@ -525,7 +525,7 @@ fn an_isr_change_counts_as_failed_only_if_the_controller_refuses_it() {
         harness.pass_ms(2_000);
         harness.resume_io_queues();
         let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
-        while harness.state_machines.node.survey(&mut snapshot) {}
+        while harness.state_machines.node.collect_metrics(&mut snapshot) {}
         assert_eq!(snapshot.changes.isr_shrinks, 1);
         assert_eq!(snapshot.failed_isr_updates, u64::from(is_overtaken));
     }
@@ -541,7 +541,7 @@ fn a_resignation_is_no_failed_isr_change() {
     harness.send(9, &super::log::produce(-1, &[(1, batch(&["x"]))]));
     harness.pass_ms(1_000);
     let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
-    while harness.state_machines.node.survey(&mut snapshot) {}
+    while harness.state_machines.node.collect_metrics(&mut snapshot) {}
     let topic = harness.state_machines.node.image().topic_by_name("t").unwrap();
     assert_eq!(topic.partitions[1].leader, BrokerId(2));
     assert_eq!(snapshot.failed_isr_updates, 0);

@@ -32,7 +32,7 @@ pub(super) fn guarded() -> Harness {
             key_type,
             ..Default::default()
         };
-        harness.ask(1, &find);
+        harness.call(1, &find);
     }
     harness.pass_ms(1000);
     harness.connect_as(ALICE, Identity::user("alice"));
@@ -54,7 +54,7 @@ pub(super) fn allow(harness: &mut Harness, (operation, resource_type, name): Rig
     let request = create_acls::CreateAclsRequest {
         creations: vec![creation],
     };
-    let response = format!("{:?}", harness.ask(3, &request));
+    let response = format!("{:?}", harness.call(3, &request));
     assert!(response.contains("NONE"), "{response}");
 }
 
@@ -511,8 +511,8 @@ fn nothing_of_a_topic_that_may_not_be_seen_is_in_any_response() {
         }],
         ..Default::default()
     };
-    harness.ask(5, &commit("t"));
-    harness.ask(5, &commit("hidden-away"));
+    harness.call(5, &commit("t"));
+    harness.call(5, &commit("hidden-away"));
     let id = harness.state_machines.node.topic_id("hidden-away").0;
     let all = metadata::MetadataRequest {
         topics: None,
@@ -625,14 +625,14 @@ fn groups_and_transactions_show_only_what_may_be_seen() {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    harness.ask(1, &consumer);
+    harness.call(1, &consumer);
     let sharer = share_group_heartbeat::ShareGroupHeartbeatRequest {
         group_id: "sharers".into(),
         member_id: "m".into(),
         subscribed_topic_names: topics(),
         ..Default::default()
     };
-    harness.ask(1, &sharer);
+    harness.call(1, &sharer);
     let part = streams_group_heartbeat::Subtopology {
         subtopology_id: "0".into(),
         source_topics: some("hidden-away".into()),
@@ -651,7 +651,7 @@ fn groups_and_transactions_show_only_what_may_be_seen() {
         warmup_tasks: Some(Vec::new()),
         ..Default::default()
     };
-    harness.ask(1, &streamer);
+    harness.call(1, &streamer);
     let producer = super::transactions::init(&mut harness);
     super::transactions::add(&mut harness, producer, &[0]);
 
@@ -746,7 +746,7 @@ fn a_new_rule_applies_to_the_very_next_request() {
         principal_filter: None,
         host_filter: None,
     };
-    harness.ask(2, &delete_acls::DeleteAclsRequest { filters: vec![all] });
+    harness.call(2, &delete_acls::DeleteAclsRequest { filters: vec![all] });
     assert!(ask_for_t(&mut harness).contains(DENIED));
 }
 
@@ -843,7 +843,7 @@ fn a_setting_needs_the_rights_that_the_broker_would_use_for_it() {
     allow(harness, (Create, Cluster, CLUSTER));
 
     // What somebody else has stored can be written back.
-    harness.ask(1, &edit(32, "g", DEAD_LETTERS, "dlq.stored"));
+    harness.call(1, &edit(32, "g", DEAD_LETTERS, "dlq.stored"));
     let response = ask(harness, 2, &replace(32, "g", DEAD_LETTERS, "dlq.stored"));
     assert!(response.contains("NONE"), "{response}");
 

@@ -19,7 +19,7 @@ pub(super) fn find_coordinator(harness: &mut Harness) -> ErrorCode {
         key: "g".into(),
         ..Default::default()
     };
-    expect_response!(FindCoordinator, harness.ask(2, &request)).error_code
+    expect_response!(FindCoordinator, harness.call(2, &request)).error_code
 }
 
 pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
@@ -50,7 +50,7 @@ pub(super) fn fetch_committed(harness: &mut Harness) -> Result<i64, ErrorCode> {
         topics: Some(vec![topic]),
         ..Default::default()
     };
-    let response = expect_response!(OffsetFetch, harness.ask(5, &request));
+    let response = expect_response!(OffsetFetch, harness.call(5, &request));
     match response.error_code {
         ErrorCode::NONE => Ok(response.topics[0].partitions[0].committed_offset),
         code => Err(code),
@@ -66,7 +66,7 @@ fn a_coordinator_whose_log_is_not_open_yet_is_loading() {
     let mut harness = Harness::new(&[("offsets.topic.num.partitions", "3")]);
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
-    harness.ask(7, &commit(42));
+    harness.call(7, &commit(42));
     let mut harness = harness.restart_slowly();
     assert_eq!(
         find_coordinator(&mut harness),
@@ -113,7 +113,7 @@ fn offsets_are_not_those_of_a_topic_that_was_deleted_while_the_coordinator_was_l
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
-    harness.ask(8, &commit(5));
+    harness.call(8, &commit(5));
     assert_eq!(committed(&mut harness), 5);
 
     let mut harness = harness.restart_slowly();
@@ -122,7 +122,7 @@ fn offsets_are_not_those_of_a_topic_that_was_deleted_while_the_coordinator_was_l
         timeout_ms: 1_000,
         ..Default::default()
     };
-    harness.ask(3, &delete);
+    harness.call(3, &delete);
     harness.send(7, &super::create_topic_request("t", 1, &[]));
     harness.begin();
     assert_eq!(committed(&mut harness), -1);
@@ -148,7 +148,7 @@ fn a_coordinator_loads_its_log_in_short_steps() {
                 ..partition.clone()
             })
             .collect();
-        let response = expect_response!(OffsetCommit, harness.ask(7, &request));
+        let response = expect_response!(OffsetCommit, harness.call(7, &request));
         assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NONE);
     }
     let mut harness = harness.restart();
@@ -175,20 +175,20 @@ fn long_filters_of_groups_cost_no_more_for_each_group() {
     let took = |harness: &mut Harness, filters: u32, groups: usize| {
         let once = |_| {
             let began = std::time::Instant::now();
-            let response = expect_response!(ListGroups, harness.ask(4, &states(filters)));
+            let response = expect_response!(ListGroups, harness.call(4, &states(filters)));
             assert_eq!(response.groups.len(), groups);
             began.elapsed()
         };
         (0..3).map(once).min().expect("it ran three times")
     };
-    harness.ask(7, &commit(0));
+    harness.call(7, &commit(0));
     let many_filters = took(&mut harness, 100_000, 1);
     for group in 1..2_000 {
         let request = OffsetCommitRequest {
             group_id: format!("group-{group}").into(),
             ..commit(0)
         };
-        harness.ask(7, &request);
+        harness.call(7, &request);
     }
     let many_groups = took(&mut harness, 0, 2_000);
     let both = took(&mut harness, 100_000, 2_000);
@@ -213,7 +213,7 @@ fn a_connection_whose_small_requests_make_groups_write_much_has_to_pause() {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    let member_epoch = expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &joining)).member_epoch;
+    let member_epoch = expect_response!(ConsumerGroupHeartbeat, harness.call(1, &joining)).member_epoch;
     let held_at = (0..1_000).find(|number| {
         let change = ConsumerGroupHeartbeatRequest {
             group_id: "g".into(),
@@ -222,7 +222,7 @@ fn a_connection_whose_small_requests_make_groups_write_much_has_to_pause() {
             rebalance_timeout_ms: 2_000 + number,
             ..Default::default()
         };
-        let response = expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &change));
+        let response = expect_response!(ConsumerGroupHeartbeat, harness.call(1, &change));
         assert_eq!(response.error_code, ErrorCode::NONE);
         !harness.held.is_empty()
     });
@@ -263,7 +263,7 @@ fn empty_topics_do_not_pad_a_commit_with_a_long_group_id() {
             name: number.to_string().into(),
             ..Default::default()
         }));
-    let response = expect_response!(OffsetCommit, harness.ask(7, &request));
+    let response = expect_response!(OffsetCommit, harness.call(7, &request));
     assert_eq!(
         response.topics[0].partitions[0].error_code,
         ErrorCode::INVALID_COMMIT_OFFSET_SIZE

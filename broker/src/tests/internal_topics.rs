@@ -44,7 +44,7 @@ fn grow(harness: &mut Harness, topic: &'static str) -> ErrorCode {
         }],
         ..Default::default()
     };
-    expect_response!(CreatePartitions, harness.ask(3, &request)).results[0].error_code
+    expect_response!(CreatePartitions, harness.call(3, &request)).results[0].error_code
 }
 
 fn delete(harness: &mut Harness, topic: DeleteTopicState) -> ErrorCode {
@@ -53,7 +53,7 @@ fn delete(harness: &mut Harness, topic: DeleteTopicState) -> ErrorCode {
         timeout_ms: 1_000,
         ..Default::default()
     };
-    expect_response!(DeleteTopics, harness.ask(6, &request)).responses[0].error_code
+    expect_response!(DeleteTopics, harness.call(6, &request)).responses[0].error_code
 }
 
 fn named(topic: &'static str) -> DeleteTopicState {
@@ -146,7 +146,7 @@ fn no_marker_is_written_among_the_records_of_the_transaction_or_share_coordinato
         let request = WriteTxnMarkersRequest {
             markers: vec![marker],
         };
-        let response = expect_response!(WriteTxnMarkers, harness.ask(1, &request));
+        let response = expect_response!(WriteTxnMarkers, harness.call(1, &request));
         assert_eq!(
             response.markers[0].topics[0].partitions[0].error_code,
             ErrorCode::NONE

@@ -14,7 +14,7 @@ use super::{Harness, expect_response};
 
 fn log_dirs(harness: &mut Harness, version: i16) -> Vec<DescribeLogDirsResult> {
     let request = DescribeLogDirsRequest { topics: None };
-    expect_response!(DescribeLogDirs, harness.ask(version, &request)).results
+    expect_response!(DescribeLogDirs, harness.call(version, &request)).results
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn an_empty_result_is_distinguished_from_an_invalid_request() {
             components,
             strict: false,
         };
-        expect_response!(DescribeClientQuotas, harness.ask(1, &request)).error_code
+        expect_response!(DescribeClientQuotas, harness.call(1, &request)).error_code
     };
     assert_eq!(quotas("user", 1), ErrorCode::NONE);
     assert_eq!(quotas("user", 9), ErrorCode::INVALID_REQUEST);
@@ -64,7 +64,7 @@ fn an_empty_result_is_distinguished_from_an_invalid_request() {
             }]),
             ..Default::default()
         };
-        let response = expect_response!(ElectLeaders, harness.ask(2, &request));
+        let response = expect_response!(ElectLeaders, harness.call(2, &request));
         (
             response.error_code,
             response.replica_election_results[0].partition_result[0].error_code,
@@ -91,7 +91,7 @@ fn the_quorum_of_one_is_led_by_this_node_and_moves_with_what_is_decided() {
                 partitions: vec![PartitionData { partition_index: 0 }],
             }],
         };
-        let mut response = expect_response!(DescribeQuorum, harness.ask(2, &request));
+        let mut response = expect_response!(DescribeQuorum, harness.call(2, &request));
         let nodes: Vec<_> = response.nodes.iter().map(|node| node.node_id).collect();
         let known = topic == "__cluster_metadata";
         assert_eq!(nodes, if known { vec![1] } else { vec![] });
@@ -130,7 +130,7 @@ fn a_missing_group_has_settings_and_invalid_resources_are_refused() {
             resources: vec![resource],
             ..Default::default()
         };
-        let mut response = expect_response!(DescribeConfigs, harness.ask(4, &request));
+        let mut response = expect_response!(DescribeConfigs, harness.call(4, &request));
         let result = response.results.remove(0);
         (result.error_code, result.configs.len())
     };
@@ -147,7 +147,7 @@ fn a_new_cluster_has_no_credentials_and_a_user_named_twice_is_an_error() {
         let request = DescribeUserScramCredentialsRequest {
             users: Some(names.iter().map(user).collect()),
         };
-        let response = expect_response!(DescribeUserScramCredentials, harness.ask(0, &request));
+        let response = expect_response!(DescribeUserScramCredentials, harness.call(0, &request));
         let code = |user: &klamm_protocol::messages::describe_user_scram_credentials::DescribeUserScramCredentialsResult| {
             user.error_code
         };

@@ -39,7 +39,7 @@ fn timestamp_lookups_do_not_delay_other_disk_jobs() {
             }],
             ..Default::default()
         };
-        let response = expect_response!(ListOffsets, harness.ask(7, &request));
+        let response = expect_response!(ListOffsets, harness.call(7, &request));
         assert_eq!(response.topics[0].partitions[0].offset, 0);
     });
     assert!(matches!(
@@ -62,7 +62,7 @@ fn matching_topic_names_does_not_delay_jobs_of_producers() {
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
-        let response = expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &request));
+        let response = expect_response!(ConsumerGroupHeartbeat, harness.call(1, &request));
         assert_eq!(response.error_code, ErrorCode::NONE);
     });
     assert_eq!(kinds, BTreeSet::from([JobKind::Match]));
@@ -95,12 +95,12 @@ fn a_request_to_several_log_directories_runs_one_step_in_each() {
     let mut harness = Harness::new(&[("log.dirs", "/a,/b,/c"), ("klamm.shards", "1")]);
     harness.create_topic("t", 3, &[]);
     for partition in 0..3 {
-        harness.ask(9, &produce(-1, &[(partition, batch(&["a"]))]));
+        harness.call(9, &produce(-1, &[(partition, batch(&["a"]))]));
     }
     let mut harness = harness.restart();
     let io_queues = [0, 1, 2].map(|partition| {
         let name = format!("t-{partition}");
-        let mut io_queues = harness.state_machines.node.lanes().into_iter().skip(1);
+        let mut io_queues = harness.state_machines.node.io_queues().into_iter().skip(1);
         let has_it = |path: &Path| harness.names(&path.display().to_string()).contains(&name);
         let io_queue = io_queues.find(|(_, path)| has_it(path));
         io_queue.expect("it is in one of them").0
@@ -155,7 +155,7 @@ fn a_fetch_from_the_disk_ends_in_its_time_while_records_come_in() {
                 harness.now.elapsed_ms += 200;
                 Event::Job(job.run(&harness.fs))
             }
-            Some(Effect::Answer(responded, _)) if responded == id => return assert_eq!(reads, 3),
+            Some(Effect::Response(responded, _)) if responded == id => return assert_eq!(reads, 3),
             _ => panic!("it is read or answered"),
         };
     }

@@ -47,7 +47,7 @@ pub(super) fn partitions_of(response: Response) -> Vec<PartitionProduceResponse>
 }
 
 pub(super) fn append(harness: &mut Harness, values: &[&str]) -> i64 {
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(values))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(values))])));
     assert_eq!(response[0].error_code, ErrorCode::NONE);
     response[0].base_offset
 }
@@ -62,7 +62,7 @@ pub(super) fn delete_topic(harness: &mut Harness) {
         timeout_ms: 1_000,
         ..Default::default()
     };
-    let deleted = expect_response!(DeleteTopics, harness.ask(6, &request));
+    let deleted = expect_response!(DeleteTopics, harness.call(6, &request));
     assert_eq!(deleted.responses[0].error_code, ErrorCode::NONE);
 }
 
@@ -106,7 +106,7 @@ fn what_is_produced_is_fetched_in_order_and_with_its_offsets() {
     harness.create_topic("t", 1, &[]);
     assert_eq!(append(&mut harness, &["a", "b"]), 0);
     assert_eq!(append(&mut harness, &["c"]), 2);
-    let response = fetched(harness.ask(11, &fetch(0, 0, 1)));
+    let response = fetched(harness.call(11, &fetch(0, 0, 1)));
     assert_eq!(response.responses[0].partitions[0].high_watermark, 3);
     assert_eq!(values(&response), ["a", "b", "c"]);
 }
@@ -119,7 +119,7 @@ fn a_killed_broker_has_what_it_acknowledged() {
     let mut harness = harness.restart();
     assert_eq!(append(&mut harness, &["c"]), 2);
     assert_eq!(
-        values(&fetched(harness.ask(11, &fetch(0, 0, 1)))),
+        values(&fetched(harness.call(11, &fetch(0, 0, 1)))),
         ["a", "b", "c"]
     );
 }
@@ -133,7 +133,7 @@ fn a_clean_shutdown_leaves_clean_logs_and_keeps_offsets() {
     harness.event(Event::Shutdown);
     assert!(harness.stopped, "all lanes work");
     assert!(harness.take_response(waiting).is_some(), "nobody is left waiting");
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["late"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["late"]))])));
     assert_ne!(response[0].error_code, ErrorCode::NONE);
     let mut harness = harness.restart();
     assert_eq!(append(&mut harness, &["c"]), 2);
@@ -147,7 +147,7 @@ fn offsets_are_found_by_their_time_and_at_both_ends() {
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(timestamp_ms, None, Some(b"a"));
         let records = Records::from(batch.finish().to_bytes());
-        partitions_of(harness.ask(9, &produce(-1, &[(0, records)])));
+        partitions_of(harness.call(9, &produce(-1, &[(0, records)])));
     }
     let mut look_up = |timestamp| {
         let partition = ListOffsetsPartition {
@@ -163,7 +163,7 @@ fn offsets_are_found_by_their_time_and_at_both_ends() {
             topics: vec![topic],
             ..Default::default()
         };
-        let response = expect_response!(ListOffsets, harness.ask(7, &request))
+        let response = expect_response!(ListOffsets, harness.call(7, &request))
             .topics
             .remove(0)
             .partitions
@@ -204,7 +204,7 @@ fn list_offsets_0_returns_segment_starts_by_their_write_time() {
             topics: vec![topic],
             ..Default::default()
         };
-        let mut response = expect_response!(ListOffsets, harness.ask(0, &request));
+        let mut response = expect_response!(ListOffsets, harness.call(0, &request));
         let partition = response.topics.remove(0).partitions.remove(0);
         assert_eq!(partition.error_code, ErrorCode::NONE);
         partition.old_style_offsets
@@ -266,7 +266,7 @@ fn a_topic_that_is_made_anew_has_nothing_of_the_one_before() {
     );
     assert_eq!(append(&mut harness, &["c"]), 0);
     let mut harness = harness.restart();
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["c"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["c"]);
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn records_of_coordinators_are_synced_in_time_too() {
         key: "g".into(),
         ..Default::default()
     };
-    harness.ask(2, &find);
+    harness.call(2, &find);
     harness.pass_ms(1_000);
     let join = JoinGroupRequest {
         group_id: "g".into(),
@@ -354,9 +354,9 @@ fn old_records_go_when_their_time_is_over() {
     harness.create_topic("t", 1, &[("retention.ms", "5000")]);
     append(&mut harness, &["a"]);
     harness.pass_ms(4_000);
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["a"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["a"]);
     harness.pass_ms(3_000);
-    let response = fetched(harness.ask(11, &fetch(0, 0, 1)));
+    let response = fetched(harness.call(11, &fetch(0, 0, 1)));
     assert_eq!(
         response.responses[0].partitions[0].error_code,
         ErrorCode::OFFSET_OUT_OF_RANGE
@@ -398,7 +398,7 @@ fn of_a_compacted_topic_the_newest_record_of_a_key_stays() {
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(1_000, Some(b"key"), Some(&[number; 100_000]));
         let records = Records::from(batch.finish().to_bytes());
-        let reply = partitions_of(harness.ask(9, &produce(-1, &[(0, records)])));
+        let reply = partitions_of(harness.call(9, &produce(-1, &[(0, records)])));
         assert_eq!(reply[0].error_code, ErrorCode::NONE);
     }
     // `log.cleaner.backoff.ms`
@@ -406,7 +406,7 @@ fn of_a_compacted_topic_the_newest_record_of_a_key_stays() {
     let mut harness = harness.restart();
     let (mut offset, mut found) = (0, Vec::new());
     while offset < 40 {
-        let response = fetched(harness.ask(11, &fetch(offset, 0, 1)));
+        let response = fetched(harness.call(11, &fetch(offset, 0, 1)));
         let partition = &response.responses[0].partitions[0];
         assert_eq!(partition.error_code, ErrorCode::NONE);
         let records = partition.records.clone().expect("records are never null here");
@@ -435,7 +435,7 @@ fn many_logs() -> Harness {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 20, &[]);
     let records: Vec<_> = (0..20).map(|index| (index, batch(&["a"]))).collect();
-    let responses = partitions_of(harness.ask(9, &produce(-1, &records)));
+    let responses = partitions_of(harness.call(9, &produce(-1, &records)));
     assert!(
         responses
             .iter()
@@ -458,7 +458,7 @@ fn after_a_clean_shutdown_a_log_is_opened_on_demand_or_later_in_the_background()
     assert!(harness.stopped);
     let mut harness = harness.restart();
     assert_eq!(idle(&harness), 20);
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["a"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["a"]);
     assert_eq!(idle(&harness), 19);
     harness.pass_ms(60_000);
     assert_eq!(idle(&harness), 0);
@@ -499,7 +499,7 @@ fn a_deleted_topics_log_is_put_aside_where_its_namesake_needs_the_directory() {
     harness.send(7, &super::create_topic_request("t", 1, &[]));
     let mut harness = harness.restart();
     assert_eq!(append(&mut harness, &["new"]), 0);
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["new"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["new"]);
     let names = [harness.names("/a"), harness.names("/b")].concat();
     assert!(names.iter().any(|name| name.ends_with("-stray")), "{names:?}");
     harness.pass_ms(10_000);
@@ -540,7 +540,7 @@ fn one_event_expires_few_producers_and_a_sweep_expires_all() {
             .producer(id, 0, 0)
             .append(1_700_000_000_000, None, Some(b"x"));
         let records = Records::from(builder.finish().to_bytes());
-        node.ask(9, &produce(1, &[(0, records.clone()), (1, records)]));
+        node.call(9, &produce(1, &[(0, records.clone()), (1, records)]));
     }
     let topic_id = node.state_machines.node.topic_id("t");
     let known = |node: &Harness| -> usize {
@@ -601,7 +601,7 @@ fn take_turns(partitions: i32, retention_check_ms: &str) {
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(timestamp_ms, Some(b"key"), Some(b"value"));
         let records = Records::from(batch.finish().to_bytes());
-        harness.ask(9, &produce(-1, &[(0, records.clone()), (1, records)]));
+        harness.call(9, &produce(-1, &[(0, records.clone()), (1, records)]));
     }
     let mut turns = Vec::new();
     while turns.len() < 4 {

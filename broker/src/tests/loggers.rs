@@ -40,7 +40,7 @@ fn alter(
         resources,
         validate_only,
     };
-    let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request));
+    let response = expect_response!(IncrementalAlterConfigs, harness.call(1, &request));
     let responses = response.responses.into_iter();
     responses
         .map(|one| (one.error_code, one.error_message.unwrap_or_default().to_string()))
@@ -56,7 +56,7 @@ fn level(harness: &mut Harness, logger: &str) -> String {
         }],
         ..Default::default()
     };
-    let response = expect_response!(DescribeConfigs, harness.ask(4, &request));
+    let response = expect_response!(DescribeConfigs, harness.call(4, &request));
     let config = &response.results[0].configs[0];
     assert_eq!((config.config_source, config.read_only), (6, false));
     config.value.as_deref().unwrap_or_default().to_owned()

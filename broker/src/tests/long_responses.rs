@@ -65,7 +65,7 @@ fn joined<M: Message>(
             correlation_id: 5,
             response: harness.take_response(sequence).unwrap(),
         };
-        next = connection.answer(place, Some(outbound));
+        next = connection.respond(place, Some(outbound));
         parts += 1;
         between(harness);
     }
@@ -139,18 +139,18 @@ fn crowded() -> Harness {
             key_type,
             ..Default::default()
         };
-        harness.ask(2, &request);
+        harness.call(2, &request);
     }
     for number in 0..12_000 {
         let mut request = commit(1);
         request.group_id = number.to_string().into();
-        harness.ask(7, &request);
+        harness.call(7, &request);
         let request = InitProducerIdRequest {
             transactional_id: Some(request.group_id),
             transaction_timeout_ms: 1_000,
             ..Default::default()
         };
-        harness.ask(4, &request);
+        harness.call(4, &request);
     }
     harness
 }
@@ -221,7 +221,7 @@ fn access_rules_are_listed_outside_the_core() {
     };
     harness.job_kinds.clear();
     assert_eq!(
-        expect_response!(DescribeAcls, harness.ask(3, &any))
+        expect_response!(DescribeAcls, harness.call(3, &any))
             .resources
             .len(),
         1
@@ -232,7 +232,7 @@ fn access_rules_are_listed_outside_the_core() {
 #[test]
 fn the_rest_of_a_list_counts_as_memory_of_requests() {
     let mut harness = crowded();
-    let Response::Part(part) = harness.ask(5, &ListGroupsRequest::default()) else {
+    let Response::Part(part) = harness.call(5, &ListGroupsRequest::default()) else {
         panic!("the list is long");
     };
     assert!(part.1.request.is_kept());

@@ -95,7 +95,7 @@ fn a_shard_writes_and_syncs_a_marker_without_the_control_plane() {
     let mut effects = Vec::new();
     control_plane.handle(now, Event::Request(id, inbound), &mut effects);
     assert!(effects.is_empty(), "the control plane writes nothing");
-    let guard = control_plane.return_loans().next().unwrap();
+    let guard = control_plane.return_shards().next().unwrap();
     let shard = &mut shards.lock()[guard.shard().index()];
     shard.take_back(guard);
     shard.handle(now, Event::Tick, &mut effects);
@@ -103,11 +103,11 @@ fn a_shard_writes_and_syncs_a_marker_without_the_control_plane() {
     let mut completions = 0;
     while let Some(effect) = effects.pop() {
         match effect {
-            Effect::Lane(queue, jobs) => {
+            Effect::IoQueue(queue, jobs) => {
                 completions += 1;
                 shard.handle(
                     now,
-                    Event::Lane(queue, io_queue::run(&harness.fs, jobs)),
+                    Event::IoQueue(queue, io_queue::run(&harness.fs, jobs)),
                     &mut effects,
                 );
             }

@@ -25,7 +25,7 @@ use klamm_storage::sys::Fs;
 /// A complete metrics snapshot, including what has to be read from the disk.
 fn look(harness: &Harness, known: RecordTimestamps) -> (MetricsSnapshot, usize) {
     let mut snapshot = MetricsSnapshot::new(known);
-    while harness.state_machines.node.survey(&mut snapshot) {}
+    while harness.state_machines.node.collect_metrics(&mut snapshot) {}
     snapshot.add_placement(&mut PlacementMetrics::default());
     let unread = snapshot.take_unread();
     let reads = unread.len();
@@ -48,7 +48,7 @@ fn commit(harness: &mut Harness, offset: i64) {
         }],
         ..Default::default()
     };
-    let response = expect_response!(OffsetCommit, harness.ask(7, &request));
+    let response = expect_response!(OffsetCommit, harness.call(7, &request));
     assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NONE);
 }
 
@@ -64,7 +64,7 @@ fn lag(snapshot: &MetricsSnapshot) -> (u64, Option<i64>) {
 }
 
 fn append(harness: &mut Harness, records: Records) {
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, records)])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, records)])));
     assert_eq!(response[0].error_code, ErrorCode::NONE);
 }
 
@@ -96,7 +96,7 @@ fn with_a_commit_in_one_partition() -> Harness {
     append(&mut harness, records_at(0, &["a"]));
     commit(&mut harness, 1);
     for records in [records_at(0, &["deleted"]), records_at(5_000, &["b", "c"])] {
-        harness.ask(9, &produce(-1, &[(1, records)]));
+        harness.call(9, &produce(-1, &[(1, records)]));
     }
     let partition = DeleteRecordsPartition {
         partition_index: 1,
@@ -109,7 +109,7 @@ fn with_a_commit_in_one_partition() -> Harness {
         }],
         timeout_ms: 1_000,
     };
-    harness.ask(2, &request);
+    harness.call(2, &request);
     harness
 }
 
@@ -134,7 +134,7 @@ fn an_assigned_partition_without_a_commit_counts_from_its_first_record() {
         ..join.clone()
     };
     for request in [join, leave] {
-        let response = expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &request));
+        let response = expect_response!(ConsumerGroupHeartbeat, harness.call(1, &request));
         assert_eq!(response.error_code, ErrorCode::NONE);
         let (snapshot, _) = look(&harness, RecordTimestamps::new());
         assert_eq!(lag(&snapshot), (2, Some(5_000)));
@@ -180,7 +180,7 @@ fn a_stable_classic_group_has_the_partitions_that_its_leader_assigned() {
             ..Default::default()
         };
         assert_eq!(
-            expect_response!(SyncGroup, harness.ask(2, &sync)).error_code,
+            expect_response!(SyncGroup, harness.call(2, &sync)).error_code,
             ErrorCode::NONE
         );
         assert_eq!(lag(&look(&harness, RecordTimestamps::new()).0).0, expected);
@@ -215,7 +215,7 @@ fn a_lag_whose_age_is_not_read_in_time_is_handed_on() {
             .is_empty()
     );
     let mut snapshot = MetricsSnapshot::default();
-    while harness.state_machines.node.survey(&mut snapshot) {}
+    while harness.state_machines.node.collect_metrics(&mut snapshot) {}
     snapshot.learn(&RecordTimestamps::new());
     assert_eq!(lag(&snapshot), (2, None));
     let undated = snapshot.take_undated();
@@ -277,7 +277,7 @@ fn traffic_of_deleted_topics_stays_in_the_totals() {
     let records = batch(&["a", "b"]);
     let bytes = records.len() as u64;
     append(&mut harness, records);
-    harness.ask(11, &fetch(0, 0, 1));
+    harness.call(11, &fetch(0, 0, 1));
     let (snapshot, _) = look(&harness, RecordTimestamps::new());
     let topic = &snapshot.topics[0];
     assert_eq!(
@@ -303,8 +303,14 @@ fn the_steps_of_a_metrics_snapshot_do_not_grow_with_the_partitions() {
     let mut kept = PlacementMetrics::default();
     let mut look = |harness: &Harness| {
         let mut snapshot = MetricsSnapshot::new(RecordTimestamps::new());
-        let steps =
-            std::iter::from_fn(|| harness.state_machines.node.survey(&mut snapshot).then_some(())).count();
+        let steps = std::iter::from_fn(|| {
+            harness
+                .state_machines
+                .node
+                .collect_metrics(&mut snapshot)
+                .then_some(())
+        })
+        .count();
         snapshot.add_placement(&mut kept);
         (snapshot, steps)
     };

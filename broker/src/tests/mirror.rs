@@ -41,7 +41,7 @@ fn copy(harness: &mut Harness, (from, start): (i64, i64), records: Option<Record
         log_start_offset: start,
         records,
     };
-    let response = expect_response!(MirrorRecords, harness.ask(0, &request));
+    let response = expect_response!(MirrorRecords, harness.call(0, &request));
     (response.error_code, response.log_end_offset)
 }
 
@@ -60,7 +60,7 @@ fn ends(harness: &mut Harness) -> [i64; 2] {
             }],
             ..Default::default()
         };
-        expect_response!(ListOffsets, harness.ask(5, &request)).topics[0].partitions[0].offset
+        expect_response!(ListOffsets, harness.call(5, &request)).topics[0].partitions[0].offset
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn alter(harness: &mut Harness, name: &str, settings: &[(&str, &str)]
         }],
         validate_only: false,
     };
-    let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request));
+    let response = expect_response!(IncrementalAlterConfigs, harness.call(1, &request));
     response.responses[0].error_code
 }
 
@@ -144,7 +144,7 @@ fn only_the_mirror_with_the_named_id_is_set_aside() {
 }
 
 fn write(harness: &mut Harness) -> (ErrorCode, i64) {
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["own"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["own"]))])));
     (response[0].error_code, response[0].base_offset)
 }
 
@@ -173,7 +173,7 @@ fn records_keep_their_offsets_and_are_copied_once() {
     let mut harness = harness.restart();
     assert_eq!(copy(&mut harness, (6, 0), None), (none, 6));
     assert_eq!(
-        values(&fetched(harness.ask(11, &fetch(0, 0, 1)))),
+        values(&fetched(harness.call(11, &fetch(0, 0, 1)))),
         ["a", "b", "c"]
     );
 }
@@ -235,7 +235,7 @@ fn a_cluster_with_a_mirror_gives_out_ids_that_no_other_cluster_does() {
             transactional_id: None,
             ..Default::default()
         };
-        let response = expect_response!(InitProducerId, harness.ask(4, &request));
+        let response = expect_response!(InitProducerId, harness.call(4, &request));
         assert_eq!(response.error_code, ErrorCode::NONE);
         response.producer_id
     };

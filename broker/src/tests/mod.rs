@@ -239,14 +239,14 @@ impl Harness {
         let mut effects: std::collections::VecDeque<Effect> = effects.into();
         while let Some(effect) = effects.pop_front() {
             let back = match effect {
-                Effect::Answer(id, outbound) => {
+                Effect::Response(id, outbound) => {
                     let encoded = codec::encode(&outbound).expect("an answer fits its version");
                     self.encoded = Bytes::from(encoded.concat());
                     *self.response_counts.entry(id.sequence).or_default() += 1;
                     self.responses.insert(id.sequence, outbound.response);
                     continue;
                 }
-                Effect::NoAnswer(_) | Effect::Reached(..) => continue,
+                Effect::NoResponse(_) | Effect::Reached(..) => continue,
                 Effect::Throttle(id, until_ms) => {
                     self.held.push((id, until_ms - self.now.elapsed_ms));
                     continue;
@@ -273,12 +273,12 @@ impl Harness {
                     self.sent.push(*call);
                     continue;
                 }
-                Effect::Lane(io_queue, jobs) => match self.stalled.get_mut(&io_queue) {
+                Effect::IoQueue(io_queue, jobs) => match self.stalled.get_mut(&io_queue) {
                     Some(waiting) => {
                         waiting.extend(jobs);
                         continue;
                     }
-                    None => Event::Lane(io_queue, io_queue::run(&self.fs, jobs)),
+                    None => Event::IoQueue(io_queue, io_queue::run(&self.fs, jobs)),
                 },
                 Effect::Job(job @ (Job::Tier(_) | Job::Backup(_))) if self.hanging.is_some() => {
                     self.hanging.as_mut().expect("it is some").push(job);
@@ -338,7 +338,7 @@ impl Harness {
         for (io_queue, _) in self
             .state_machines
             .node
-            .lanes()
+            .io_queues()
             .into_iter()
             .filter(|(io_queue, _)| *io_queue != IoQueueId::METADATA)
         {
@@ -350,7 +350,7 @@ impl Harness {
     pub fn resume_io_queues(&mut self) {
         for (io_queue, jobs) in std::mem::take(&mut self.stalled) {
             let dones = io_queue::run(&self.fs, jobs);
-            self.event(Event::Lane(io_queue, dones));
+            self.event(Event::IoQueue(io_queue, dones));
         }
     }
 
@@ -408,7 +408,7 @@ impl Harness {
     }
 
     /// Sends a request that gets its response at once.
-    pub fn ask<M: Message>(&mut self, version: i16, request: &M) -> Response {
+    pub fn call<M: Message>(&mut self, version: i16, request: &M) -> Response {
         let sequence = self.send(version, request);
         self.take_response(sequence).expect("this is answered at once")
     }
@@ -419,7 +419,7 @@ impl Harness {
     }
 
     pub fn try_create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> ErrorCode {
-        match self.ask(7, &create_topic_request(name, partitions, configs)) {
+        match self.call(7, &create_topic_request(name, partitions, configs)) {
             Response::CreateTopics(response) => response.topics[0].error_code,
             other => panic!("{other:?}"),
         }

@@ -49,7 +49,7 @@ fn move_to(harness: &mut Harness, path: &str, topic: &str, partition: i32) -> Er
     let request = AlterReplicaLogDirsRequest {
         dirs: vec![AlterReplicaLogDir { path, topics }],
     };
-    expect_response!(AlterReplicaLogDirs, harness.ask(2, &request)).results[0].partitions[0].error_code
+    expect_response!(AlterReplicaLogDirs, harness.call(2, &request)).results[0].partitions[0].error_code
 }
 
 /// A broker with synced records in `/b/t-0`, of which the first is deleted, and the others.
@@ -65,7 +65,7 @@ fn filled() -> (Harness, Vec<String>) {
             None,
             Some(value.as_bytes()),
         );
-        harness.ask(9, &produce(-1, &[(0, batch.finish().to_bytes().into())]));
+        harness.call(9, &produce(-1, &[(0, batch.finish().to_bytes().into())]));
     }
     let request = DeleteRecordsRequest {
         topics: vec![DeleteRecordsTopic {
@@ -77,7 +77,7 @@ fn filled() -> (Harness, Vec<String>) {
         }],
         timeout_ms: 1_000,
     };
-    harness.ask(2, &request);
+    harness.call(2, &request);
     harness.pass_ms(7_000);
     // The checkpoint counts once the removal of the new log's bound is on the disk.
     harness.disk.sync_all(Path::new("/b")).unwrap();
@@ -96,7 +96,7 @@ fn on_disk(harness: &Harness) -> Vec<String> {
 fn read(harness: &mut Harness) -> Vec<String> {
     let mut all = Vec::new();
     loop {
-        let response = fetched(harness.ask(11, &fetch(START + all.len() as i64, 0, 1)));
+        let response = fetched(harness.call(11, &fetch(START + all.len() as i64, 0, 1)));
         let partition = &response.responses[0].partitions[0];
         assert_eq!((partition.error_code, partition.log_start_offset), (NONE, START));
         match values(&response) {
@@ -116,7 +116,7 @@ fn takes(harness: &mut Harness, value: &str) -> bool {
 fn described(harness: &mut Harness) -> Vec<DescribeLogDirsResult> {
     expect_response!(
         DescribeLogDirs,
-        harness.ask(5, &DescribeLogDirsRequest { topics: None })
+        harness.call(5, &DescribeLogDirsRequest { topics: None })
     )
     .results
 }
@@ -255,7 +255,7 @@ fn a_topic_that_is_deleted_during_its_move_leaves_nothing_to_the_next_of_its_nam
             assert_eq!(on_disk(&harness), [format!("{path}/t-0")]);
             assert_eq!(append(&mut harness, &["new"]), 0);
             let mut harness = harness.restart();
-            assert_eq!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))), ["new"]);
+            assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["new"]);
         });
     }
 }
@@ -506,7 +506,7 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_replicas() {
             harness.try_create_topic("t", 1, &[]),
             ErrorCode::INVALID_REPLICATION_FACTOR
         );
-        let refused = expect_response!(CreateTopics, harness.ask(7, &assigned));
+        let refused = expect_response!(CreateTopics, harness.call(7, &assigned));
         assert_eq!(
             refused.topics[0].error_code,
             ErrorCode::INVALID_REPLICA_ASSIGNMENT
@@ -535,7 +535,7 @@ fn replacing_the_settings_of_all_brokers_keeps_the_clusters_own_marks() {
         validate_only: false,
     };
     assert_eq!(
-        expect_response!(AlterConfigs, harness.ask(2, &request)).responses[0].error_code,
+        expect_response!(AlterConfigs, harness.call(2, &request)).responses[0].error_code,
         NONE
     );
     let left = harness
@@ -560,7 +560,7 @@ fn replacing_the_settings_of_a_mirror_does_not_end_it() {
         }],
         validate_only: false,
     };
-    let response = expect_response!(AlterConfigs, harness.ask(2, &request));
+    let response = expect_response!(AlterConfigs, harness.call(2, &request));
     assert_eq!(response.responses[0].error_code, NONE);
     let topic = klamm_consensus::ConfigResource::Topic("t".into());
     let left = harness.state_machines.node.image().configs(&topic);

@@ -35,7 +35,7 @@ fn set(codec: Compression, values: &[&[u8]]) -> Bytes {
 }
 
 fn send(harness: &mut Harness, set: Bytes) -> (ErrorCode, i64) {
-    let response = partitions_of(harness.ask(2, &produce(-1, &[(0, Records::from(set))])));
+    let response = partitions_of(harness.call(2, &produce(-1, &[(0, Records::from(set))])));
     (response[0].error_code, response[0].base_offset)
 }
 
@@ -51,14 +51,14 @@ fn clients_of_message_sets_are_served_what_others_wrote_and_the_other_way_round(
         assert_eq!(messages[0].offset, 1, "what lies before is left out");
         assert_eq!(messages[0].value.as_deref(), Some(&b"b"[..]));
         let request = produce(-1, &[(0, Records::from(set))]);
-        let response = partitions_of(harness.ask(produce_version, &request));
+        let response = partitions_of(harness.call(produce_version, &request));
         assert_eq!(
             response[0].error_code,
             ErrorCode::NONE,
             "version {produce_version}"
         );
     }
-    let all = values(&fetched(harness.ask(11, &fetch(0, 0, 1))));
+    let all = values(&fetched(harness.call(11, &fetch(0, 0, 1))));
     assert_eq!(&all[..3], ["a", "b", "b"]);
 }
 
@@ -88,7 +88,7 @@ fn a_consumer_is_not_stuck_before_records_that_it_is_not_shown() {
         .append(markers, 0, now_ms, &mut jobs)
         .expect("it takes what it is given");
     let done = klamm_storage::io_queue::run(&harness.fs, jobs);
-    harness.event(Event::Lane(io_queue, done));
+    harness.event(Event::IoQueue(io_queue, done));
     append(&mut harness, &["b"]);
     for version in 0..=3 {
         for max_bytes in [1 << 20, 1] {
@@ -122,7 +122,7 @@ fn zstd_stops_an_old_consumer_where_it_begins() {
     batch.append(1_000, None, Some(b"b"));
     let records = Records::from(batch.finish().to_bytes());
     assert_eq!(
-        partitions_of(harness.ask(9, &produce(-1, &[(0, records)])))[0].error_code,
+        partitions_of(harness.call(9, &produce(-1, &[(0, records)])))[0].error_code,
         ErrorCode::NONE
     );
     let first = harness.send(3, &fetch(0, 0, 1));
@@ -132,7 +132,7 @@ fn zstd_stops_an_old_consumer_where_it_begins() {
             .len(),
         1
     );
-    let refused = fetched(harness.ask(3, &fetch(1, 0, 1)));
+    let refused = fetched(harness.call(3, &fetch(1, 0, 1)));
     let partition = &refused.responses[0].partitions[0];
     assert_eq!(partition.error_code, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
 }
@@ -169,7 +169,7 @@ fn waiting_conversions_take_no_memory_and_read_one_log_directory_at_a_time() {
     let mut harness = Harness::new(&[("klamm.shards", "1")]);
     harness.create_topic("t", 2, &[]);
     for partition in 0..2 {
-        harness.ask(9, &produce(-1, &[(partition, batch(&["a"]))]));
+        harness.call(9, &produce(-1, &[(partition, batch(&["a"]))]));
     }
     let mut harness = harness.restart();
     let mut request = fetch(0, 0, 1);
@@ -284,7 +284,7 @@ fn old_clients_are_listed_only_on_request_and_other_responses_are_unchanged() {
             include_old_clients,
             ..DescribeClusterRequest::default()
         };
-        let Response::DescribeCluster(response) = harness.ask(version, &request) else {
+        let Response::DescribeCluster(response) = harness.call(version, &request) else {
             unreachable!()
         };
         (response, harness.encoded.slice(4..))
@@ -322,16 +322,16 @@ fn nothing_to_append_is_no_error_to_an_old_producer() {
     harness.send(2, &produce(0, &[(0, Records::default())]));
     assert_eq!(harness.closed, []);
     for version in 0..=2 {
-        let response = partitions_of(harness.ask(version, &produce(-1, &[(7, Records::default())])));
+        let response = partitions_of(harness.call(version, &produce(-1, &[(7, Records::default())])));
         let expected = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         assert_eq!(
             response[0].error_code, expected,
             "there has to be a partition for it"
         );
-        let response = partitions_of(harness.ask(version, &produce(3, &[(0, Records::default())])));
+        let response = partitions_of(harness.call(version, &produce(3, &[(0, Records::default())])));
         assert_eq!(response[0].error_code, ErrorCode::INVALID_REQUIRED_ACKS);
     }
-    let response = partitions_of(harness.ask(3, &produce(-1, &[(0, Records::default())])));
+    let response = partitions_of(harness.call(3, &produce(-1, &[(0, Records::default())])));
     assert_eq!(response[0].error_code, ErrorCode::INVALID_RECORD);
 }
 
@@ -343,7 +343,7 @@ fn small_batches_that_inflate_to_much_are_converted_with_the_long_ones_and_a_few
     bomb.append(1_000, None, Some(&vec![0; 20 << 20]));
     let bomb = Records::from(bomb.finish().to_bytes());
     for _ in 0..3 {
-        harness.ask(9, &produce(-1, &[(0, bomb.clone())]));
+        harness.call(9, &produce(-1, &[(0, bomb.clone())]));
     }
     let (id, inbound) = harness.inbound(CLIENT, "old", 2, &fetch(0, 0, 1));
     let mut effects = Vec::new();

@@ -48,7 +48,7 @@ impl Harness {
         self.stall_io_queues();
         for (queue, jobs) in waiting {
             let completions = io_queue::run(&self.fs, jobs);
-            self.event(Event::Lane(queue, completions));
+            self.event(Event::IoQueue(queue, completions));
         }
     }
 
@@ -58,7 +58,7 @@ impl Harness {
 
     fn whole_snapshot(&self) -> MetricsSnapshot {
         let mut snapshot = MetricsSnapshot::default();
-        while self.state_machines.node.survey(&mut snapshot) {}
+        while self.state_machines.node.collect_metrics(&mut snapshot) {}
         snapshot
     }
 }
@@ -73,7 +73,7 @@ fn one_record(topic: &'static str, partition: i32) -> ProduceRequest {
 
 /// Returns the record's offset.
 fn append(harness: &mut Harness, topic: &'static str, partition: i32) -> i64 {
-    let response = partitions_of(harness.ask(9, &one_record(topic, partition)));
+    let response = partitions_of(harness.call(9, &one_record(topic, partition)));
     assert_eq!(response[0].error_code, ErrorCode::NONE);
     response[0].base_offset
 }
@@ -166,7 +166,7 @@ fn records_that_fall_due_during_a_slow_sync_count_as_unsynced_until_the_next_one
     harness.stall_io_queues();
     for (queue, jobs) in slow_sync {
         let completions = io_queue::run(&harness.fs, jobs);
-        harness.event(Event::Lane(queue, completions));
+        harness.event(Event::IoQueue(queue, completions));
     }
     assert_eq!(harness.log_of("t", 0).recovery_point(), 1);
     assert_eq!(harness.unsynced_age_ms(), Some(2_000));
@@ -273,7 +273,7 @@ fn of_a_members_commits_only_a_sinks_announcement_is_synced_before_its_response(
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    let member_epoch = expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &joining)).member_epoch;
+    let member_epoch = expect_response!(ConsumerGroupHeartbeat, harness.call(1, &joining)).member_epoch;
     for (client_id, offset, metadata, is_synced) in [
         ("klamm-connect", 1, "batch 2 1700000000000000", true),
         ("klamm-connect", 2, "", false),
@@ -322,16 +322,16 @@ fn a_group_gets_the_records_that_take_lost_offsets_also_after_another_restart() 
         harness.create_topic("t", 1, &[("flush.messages", "1000")]);
         find_coordinator(&mut harness);
         while append(&mut harness, "t", 0) < 9 {}
-        harness.ask(7, &commit(10));
+        harness.call(7, &commit(10));
         let mut harness = harness.power_cut(seed);
         let first_new = append(&mut harness, "t", 0);
         while append(&mut harness, "t", 0) < 20 {}
         // A consumer that has outlived the cut repeats its commit.
-        harness.ask(7, &commit(10));
+        harness.call(7, &commit(10));
         assert_eq!(fetch_committed(&mut harness), Ok(first_new), "seed {seed}");
         let mut harness = harness.restart();
         assert_eq!(fetch_committed(&mut harness), Ok(first_new), "seed {seed}");
-        harness.ask(7, &commit(15));
+        harness.call(7, &commit(15));
         assert_eq!(fetch_committed(&mut harness.restart()), Ok(15), "seed {seed}");
         lost += 10 - first_new;
     }
@@ -364,7 +364,7 @@ fn join(harness: &mut Harness) -> HeartbeatRequest {
         }],
         ..Default::default()
     };
-    harness.ask(2, &syncing);
+    harness.call(2, &syncing);
     HeartbeatRequest {
         group_id: "g".into(),
         generation_id: joined.generation_id,
@@ -394,7 +394,7 @@ fn only_a_power_cut_ends_memberships_and_only_those_that_commit_without_leader_e
             request.member_id = heartbeat.member_id.clone();
             request.generation_id_or_member_epoch = heartbeat.generation_id;
             request.topics[0].partitions[0].committed_leader_epoch = leader_epoch;
-            harness.ask(7, &request);
+            harness.call(7, &request);
         }
         harness.pass_ms(2_000);
         let mut harness = if cuts_power {
@@ -404,7 +404,7 @@ fn only_a_power_cut_ends_memberships_and_only_those_that_commit_without_leader_e
         };
         let case = format!("power cut: {cuts_power}, epoch: {committed_epoch:?}");
         for _ in 0..2 {
-            let response = expect_response!(Heartbeat, harness.ask(2, &heartbeat));
+            let response = expect_response!(Heartbeat, harness.call(2, &heartbeat));
             assert_eq!(response.error_code, expected, "{case}");
             harness = harness.restart();
         }
@@ -413,7 +413,7 @@ fn only_a_power_cut_ends_memberships_and_only_those_that_commit_without_leader_e
         } else {
             join(&mut harness)
         };
-        let response = expect_response!(Heartbeat, harness.restart().ask(2, &heartbeat));
+        let response = expect_response!(Heartbeat, harness.restart().call(2, &heartbeat));
         assert_eq!(response.error_code, ErrorCode::NONE, "{case}");
     }
 }
@@ -432,7 +432,7 @@ fn an_offset_with_its_own_retention_time_is_lowered_and_still_expires() {
         while append(&mut harness, "t", 0) < 9 {}
         let mut request = commit(10);
         request.retention_time_ms = 5_000;
-        harness.ask(2, &request);
+        harness.call(2, &request);
         let mut harness = harness.power_cut(seed);
         let first_new = append(&mut harness, "t", 0);
         while append(&mut harness, "t", 0) < 20 {}
@@ -454,18 +454,18 @@ fn a_late_commit_of_lost_records_is_lowered_but_no_offset_that_is_set_ahead() {
         ]);
         harness.create_topic("t", 1, &[("flush.messages", "1000")]);
         find_coordinator(&mut harness);
-        harness.ask(7, &commit(500));
+        harness.call(7, &commit(500));
         let mut harness = harness.power_cut(0);
         assert_eq!(fetch_committed(&mut harness), Ok(500));
         while append(&mut harness, "t", 0) < 49 {}
-        harness.ask(7, &commit(1));
+        harness.call(7, &commit(1));
         let mut harness = harness.power_cut(seed);
         let first_new = append(&mut harness, "t", 0);
         if first_new < 49 {
-            harness.ask(7, &commit(50));
+            harness.call(7, &commit(50));
             while append(&mut harness, "t", 0) < 60 {}
             assert_eq!(fetch_committed(&mut harness), Ok(first_new), "seed {seed}");
-            harness.ask(7, &commit(900));
+            harness.call(7, &commit(900));
             assert_eq!(fetch_committed(&mut harness), Ok(900), "seed {seed}");
             lost += 1;
         }
@@ -479,9 +479,9 @@ fn a_kill_lowers_no_offset_and_excuses_no_gap() {
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
     assert_eq!(send_sequence(&mut harness, 1, 0, false), ErrorCode::NONE);
-    harness.ask(7, &commit(1));
+    harness.call(7, &commit(1));
     let mut harness = harness.kill();
-    harness.ask(7, &commit(500));
+    harness.call(7, &commit(500));
     assert_eq!(fetch_committed(&mut harness), Ok(500));
     assert_eq!(
         send_sequence(&mut harness, 1, 5, false),
@@ -507,7 +507,7 @@ fn send_sequence(
     batch.append(1_700_000_000_000, None, Some(b"x"));
     let mut request = produce(-1, &[(0, batch.finish().to_bytes().into())]);
     request.transactional_id = is_transactional.then(|| "copier".into());
-    partitions_of(harness.ask(9, &request))[0].error_code
+    partitions_of(harness.call(9, &request))[0].error_code
 }
 
 #[test]
@@ -584,8 +584,8 @@ fn a_hung_sync_stalls_its_directory_once_a_sink_waits_for_it() {
     append(&mut harness, "t", 0);
     harness.stall_io_queues();
     harness.pass_ms(12_000);
-    assert!(harness.whole_snapshot().trouble.stalled.is_empty());
+    assert!(harness.whole_snapshot().storage_health.stalled.is_empty());
     harness.send_as(CLIENT, "klamm-connect", 12, &fetch_of(&[("t", &[0])], (0, -1)));
     harness.pass_ms(2_000);
-    assert_eq!(harness.whole_snapshot().trouble.stalled.len(), 1);
+    assert_eq!(harness.whole_snapshot().storage_health.stalled.len(), 1);
 }

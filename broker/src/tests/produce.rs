@@ -89,7 +89,7 @@ fn acks_that_do_not_exist_are_refused_where_the_partition_exists() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     let request = produce(2, &[(0, batch(&["a"])), (7, batch(&["a"]))]);
-    let codes = partitions_of(harness.ask(9, &request))
+    let codes = partitions_of(harness.call(9, &request))
         .into_iter()
         .map(|response| response.error_code);
     assert_eq!(
@@ -99,7 +99,7 @@ fn acks_that_do_not_exist_are_refused_where_the_partition_exists() {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
         ]
     );
-    let nothing = expect_response!(Produce, harness.ask(9, &produce(1, &[])));
+    let nothing = expect_response!(Produce, harness.call(9, &produce(1, &[])));
     assert_eq!(nothing.responses, []);
 }
 
@@ -117,7 +117,7 @@ fn partitions_of_a_produce_fail_each_for_itself() {
             (0, Records::from(bytes::Bytes::from(damaged))),
         ],
     );
-    let codes: Vec<_> = partitions_of(harness.ask(9, &request))
+    let codes: Vec<_> = partitions_of(harness.call(9, &request))
         .iter()
         .map(|partition| partition.error_code)
         .collect();
@@ -154,13 +154,13 @@ fn a_retried_batch_of_an_idempotent_producer_is_appended_once() {
         Records::from(batch.finish().to_bytes())
     };
     for expected in [(0, 0), (0, 0), (1, 1)] {
-        let response = partitions_of(harness.ask(9, &produce(-1, &[(0, sequenced(expected.0))])));
+        let response = partitions_of(harness.call(9, &produce(-1, &[(0, sequenced(expected.0))])));
         assert_eq!(
             (response[0].error_code, response[0].base_offset),
             (ErrorCode::NONE, expected.1)
         );
     }
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, sequenced(5))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, sequenced(5))])));
     assert_eq!(response[0].error_code, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
 }
 
@@ -176,10 +176,10 @@ fn a_topics_settings_bound_what_is_appended() {
         ],
     );
     let large = batch(&[&"x".repeat(100)]);
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, large)])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, large)])));
     assert_eq!(response[0].error_code, ErrorCode::MESSAGE_TOO_LARGE);
     harness.pass_ms(5);
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["a"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["a"]))])));
     assert_eq!(response[0].log_append_time_ms, 1_700_000_000_005);
 }
 
@@ -187,7 +187,7 @@ fn a_topics_settings_bound_what_is_appended() {
 fn min_insync_replicas_is_capped_at_the_number_of_replicas() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("min.insync.replicas", "2")]);
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["a"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["a"]))])));
     assert_eq!(response[0].error_code, ErrorCode::NONE);
 }
 
@@ -197,7 +197,7 @@ fn a_topic_with_a_codec_of_its_own_stores_every_batch_with_it_and_in_the_order_s
     harness.create_topic("t", 1, &[("compression.type", "lz4")]);
     append(&mut harness, &["a", "b"]);
     append(&mut harness, &["c"]);
-    let response = fetched(harness.ask(11, &fetch(0, 0, 1)));
+    let response = fetched(harness.call(11, &fetch(0, 0, 1)));
     assert_eq!(values(&response), ["a", "b", "c"]);
     let records = response.responses[0].partitions[0].records.clone().unwrap();
     let first = Batches::new(records.to_bytes()).next().unwrap().unwrap();
@@ -208,7 +208,7 @@ fn a_topic_with_a_codec_of_its_own_stores_every_batch_with_it_and_in_the_order_s
 fn a_compacted_topic_takes_no_record_without_a_key() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("cleanup.policy", "compact")]);
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["a"]))])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["a"]))])));
     assert_eq!(response[0].error_code, ErrorCode::INVALID_RECORD);
     assert_eq!(response[0].record_errors[0].batch_index, 0);
 }
@@ -230,7 +230,7 @@ fn a_batch_that_cannot_be_inflated_is_refused_unless_producers_are_trusted() {
     for (setting, code) in cases {
         let mut harness = Harness::new(&[("klamm.validate.compressed", setting)]);
         harness.create_topic("t", 1, &[]);
-        let response = partitions_of(harness.ask(9, &request));
+        let response = partitions_of(harness.call(9, &request));
         assert_eq!(
             response[0].error_code, code,
             "klamm.validate.compressed={setting}"
@@ -243,7 +243,7 @@ fn a_produce_with_far_more_batches_than_there_are_partitions_is_refused() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     for (count, code) in [(10_002, ErrorCode::INVALID_REQUEST), (10_001, ErrorCode::NONE)] {
-        let response = partitions_of(harness.ask(9, &produce(1, &vec![(0, batch(&["a"])); count])));
+        let response = partitions_of(harness.call(9, &produce(1, &vec![(0, batch(&["a"])); count])));
         assert_eq!(
             response.iter().filter(|one| one.error_code == code).count(),
             count
@@ -260,7 +260,7 @@ fn a_connection_whose_small_batches_are_stored_as_large_ones_has_to_pause() {
     let request = produce(1, &[(0, Records::from(zeros.finish().to_bytes()))]);
     let held_at = (0..50).find(|_| {
         assert_eq!(
-            partitions_of(harness.ask(9, &request))[0].error_code,
+            partitions_of(harness.call(9, &request))[0].error_code,
             ErrorCode::NONE
         );
         !harness.held.is_empty()

@@ -39,7 +39,7 @@ fn alter(harness: &mut Harness, entries: Vec<EntryData>) -> Vec<(ErrorCode, Stri
         entries,
         validate_only: false,
     };
-    let response = expect_response!(AlterClientQuotas, harness.ask(1, &request));
+    let response = expect_response!(AlterClientQuotas, harness.call(1, &request));
     let results = response.entries.into_iter();
     results
         .map(|entry| {
@@ -58,7 +58,7 @@ fn set(harness: &mut Harness, entity: Entity, quotas: &[(&'static str, f64)]) {
 
 /// Each quota as a line, such as `user=alice producer_byte_rate=10`.
 fn described(harness: &mut Harness) -> Vec<String> {
-    let response = harness.ask(1, &DescribeClientQuotasRequest::default());
+    let response = harness.call(1, &DescribeClientQuotasRequest::default());
     let entries = expect_response!(DescribeClientQuotas, response).entries.unwrap();
     let lines = entries.iter().flat_map(|entry| {
         let parts = entry.entity.iter();
@@ -150,7 +150,7 @@ fn a_producer_over_its_quota_gets_a_response_at_once_and_then_throttled() {
     set(&mut harness, EVERY_CLIENT, &[("producer_byte_rate", 1000.0)]);
     let request = produce(-1, &[(0, batch(&[&"x".repeat(200)]))]);
     let wait = |harness: &mut Harness| {
-        let response = expect_response!(Produce, harness.ask(9, &request));
+        let response = expect_response!(Produce, harness.call(9, &request));
         assert_eq!(
             response.responses[0].partition_responses[0].error_code,
             ErrorCode::NONE
@@ -240,7 +240,7 @@ fn a_tiny_quota_stops_a_client_for_five_minutes_at_a_time() {
     set(&mut harness, EVERY_CLIENT, &[("producer_byte_rate", 1.0)]);
     let wait = |harness: &mut Harness, bytes| {
         let request = produce(-1, &[(0, batch(&[&"x".repeat(bytes)]))]);
-        expect_response!(Produce, harness.ask(9, &request)).throttle_time_ms
+        expect_response!(Produce, harness.call(9, &request)).throttle_time_ms
     };
     assert_eq!(wait(&mut harness, 100_000), 300_000);
     assert_eq!(harness.held, [(CLIENT, 300_000)]);
@@ -261,7 +261,7 @@ fn a_consumer_over_its_quota_is_given_nothing_until_it_has_waited() {
         &[("user", "ANONYMOUS")],
         &[("consumer_byte_rate", 1000.0)],
     );
-    let first = fetched(harness.ask(11, &fetch(0, 0, 1)));
+    let first = fetched(harness.call(11, &fetch(0, 0, 1)));
     assert_eq!(
         values(&first).len(),
         1,
@@ -277,7 +277,7 @@ fn a_consumer_over_its_quota_is_given_nothing_until_it_has_waited() {
     assert_eq!(second.throttle_time_ms, first.throttle_time_ms);
     assert_eq!(second.responses[0].partitions[0].high_watermark, 2);
     harness.pass_ms(u64::try_from(first.throttle_time_ms).unwrap());
-    assert_eq!(values(&fetched(harness.ask(11, &fetch(1, 0, 1)))), ["b"]);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(1, 0, 1)))), ["b"]);
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn create(harness: &mut Harness, version: i16, names: &[&str], partitions: i32) 
         timeout_ms: 1_000,
         ..Default::default()
     };
-    let response = expect_response!(CreateTopics, harness.ask(version, &request));
+    let response = expect_response!(CreateTopics, harness.call(version, &request));
     let codes = response.topics.iter().map(|topic| topic.error_code).collect();
     (codes, response.throttle_time_ms)
 }
@@ -332,7 +332,7 @@ fn changes_of_partitions_beyond_the_quota_are_refused_or_held_up() {
         timeout_ms: 1_000,
         validate_only: false,
     };
-    let response = expect_response!(CreatePartitions, harness.ask(3, &grow));
+    let response = expect_response!(CreatePartitions, harness.call(3, &grow));
     assert_eq!(
         (response.results[0].error_code, response.throttle_time_ms),
         (refused, 500)
@@ -341,7 +341,7 @@ fn changes_of_partitions_beyond_the_quota_are_refused_or_held_up() {
     assert_eq!(create(&mut harness, 5, &["d"], 5), (vec![fine], 1000));
     harness.pass_ms(1001);
     assert_eq!(
-        expect_response!(CreatePartitions, harness.ask(3, &grow)).results[0].error_code,
+        expect_response!(CreatePartitions, harness.call(3, &grow)).results[0].error_code,
         fine
     );
 }
@@ -356,6 +356,6 @@ fn a_client_without_a_quota_is_not_throttled() {
         &[("producer_byte_rate", 1.0)],
     );
     append(&mut harness, &["a"]);
-    assert_eq!(fetched(harness.ask(11, &fetch(0, 0, 1))).throttle_time_ms, 0);
+    assert_eq!(fetched(harness.call(11, &fetch(0, 0, 1))).throttle_time_ms, 0);
     assert!(harness.held.is_empty());
 }

@@ -33,7 +33,7 @@ fn init(harness: &mut Harness, transactional_id: &str) -> ErrorCode {
         transaction_timeout_ms: 60_000,
         ..Default::default()
     };
-    expect_response!(InitProducerId, harness.ask(4, &request)).error_code
+    expect_response!(InitProducerId, harness.call(4, &request)).error_code
 }
 
 /// Lets the broker begin to stop while a write is queued, which then finds no space.
@@ -48,7 +48,7 @@ fn lose_write_while_stopping(harness: &mut Harness) {
 fn a_broker_that_stops_does_not_load_its_groups_again() {
     let mut harness = with_small_segments();
     harness.create_topic("t", 1, &[]);
-    harness.ask(7, &commit(1));
+    harness.call(7, &commit(1));
     harness.stall_io_queues();
     harness.send(7, &commit(2));
     lose_write_while_stopping(&mut harness);
@@ -73,7 +73,7 @@ fn a_broker_that_stops_does_not_load_its_transactions_again() {
 fn groups_are_loaded_again_a_second_after_their_log_has_refused_a_batch() {
     let mut harness = with_small_segments();
     harness.create_topic("t", 300, &[]);
-    harness.ask(7, &commit(1));
+    harness.call(7, &commit(1));
     let mut large = commit(2);
     let partitions = (0..300).map(|partition_index| OffsetCommitRequestPartition {
         partition_index,
@@ -82,7 +82,7 @@ fn groups_are_loaded_again_a_second_after_their_log_has_refused_a_batch() {
         ..Default::default()
     });
     large.topics[0].partitions = partitions.collect();
-    let refused = expect_response!(OffsetCommit, harness.ask(7, &large));
+    let refused = expect_response!(OffsetCommit, harness.call(7, &large));
     assert_eq!(
         refused.topics[0].partitions[0].error_code,
         ErrorCode::NOT_COORDINATOR

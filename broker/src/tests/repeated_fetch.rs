@@ -45,7 +45,7 @@ fn change_log(harness: &mut Harness, random: &mut Random) {
                 },
             );
         }
-        8..28 => drop(harness.ask(9, &produce(-1, &[(partition_index, batch(&["a"]))]))),
+        8..28 => drop(harness.call(9, &produce(-1, &[(partition_index, batch(&["a"]))]))),
         _ => {}
     }
 }
@@ -127,7 +127,7 @@ fn idle_partitions_do_not_outlast_the_right_to_read_them() {
         operation: ANY,
         permission_type: ANY,
     };
-    harness.ask(
+    harness.call(
         3,
         &DeleteAclsRequest {
             filters: vec![filter],

@@ -38,7 +38,7 @@ fn send(
     };
     let schemas = done.schemas();
     if !schemas.is_empty() {
-        done.judge(validate(&schemas));
+        done.validate(validate(&schemas));
     }
     harness.event(Event::Job(JobDone::Prepared(done)));
     let response = harness.take_response(id.sequence).expect("it is answered");
@@ -163,6 +163,6 @@ fn records_are_refused_if_no_registry_checks_their_schemas() {
     let mut batch = BatchBuilder::new(Compression::None);
     batch.append(1, None, Some(&with_id(1)));
     let records = Records::from(batch.finish().to_bytes());
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, records)])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, records)])));
     assert_eq!(response[0].error_code, ErrorCode::INVALID_RECORD);
 }

@@ -550,7 +550,7 @@ fn a_broker_has_a_bounded_number_of_settings() {
             }],
             validate_only: false,
         };
-        expect_response!(IncrementalAlterConfigs, node.ask(1, &request)).responses[0].error_code
+        expect_response!(IncrementalAlterConfigs, node.call(1, &request)).responses[0].error_code
     };
     let (taken, refused) = (ErrorCode::NONE, ErrorCode::POLICY_VIOLATION);
     assert_eq!(

@@ -22,7 +22,7 @@ fn broker(shards: usize) -> Harness {
 }
 
 fn write(harness: &mut Harness, partition: i32, bytes: usize) {
-    let written = partitions_of(harness.ask(9, &produce(1, &[(partition, batch(&[&"v".repeat(bytes)]))])));
+    let written = partitions_of(harness.call(9, &produce(1, &[(partition, batch(&[&"v".repeat(bytes)]))])));
     assert_eq!(written[0].error_code, ErrorCode::NONE);
 }
 
@@ -63,7 +63,7 @@ fn the_bytes_of_a_fetch_are_spent_in_the_order_of_its_partitions() {
         }
         let [one, three, eight] = brokers
             .each_mut()
-            .map(|harness| sizes(&fetched(harness.ask(11, &request))));
+            .map(|harness| sizes(&fetched(harness.call(11, &request))));
         assert_eq!(
             (&three, &eight),
             (&one, &one),
@@ -108,8 +108,8 @@ fn records_in_files_are_spent_like_those_in_memory() {
                 partition.partition_max_bytes = [0, 100, 400, 1 << 20][random.next() as usize % 4];
             }
             harness.read_bytes.clear();
-            let found = sizes(&fetched(harness.ask(11, &request)));
-            let expected = sizes(&fetched(warm.ask(11, &request)));
+            let found = sizes(&fetched(harness.call(11, &request)));
+            let expected = sizes(&fetched(warm.call(11, &request)));
             assert_eq!(found, expected, "{shards} shards, round {round}: {request:?}");
             let returned: usize = found.iter().map(|(_, bytes)| bytes).sum();
             let read = &harness.read_bytes;
@@ -129,7 +129,7 @@ fn a_fetch_reads_a_bounded_number_of_files_and_does_not_wait_for_the_others() {
     partitions
         .iter()
         .for_each(|partition| write(&mut harness, *partition, 1));
-    let found = sizes(&fetched(cold(harness).ask(11, &waiting(&partitions, 100_000))));
+    let found = sizes(&fetched(cold(harness).call(11, &waiting(&partitions, 100_000))));
     let with_records = found.iter().filter(|(_, bytes)| *bytes > 0);
     assert!(with_records.map(|(partition, _)| *partition).eq(0..256));
 }
@@ -151,7 +151,7 @@ fn records_in_files_count_for_min_bytes() {
             max_bytes: 1 << 20,
             ..waiting(&ALL, min_bytes)
         };
-        assert_eq!(total(harness.ask(11, &request(6 * one))), 6 * one);
+        assert_eq!(total(harness.call(11, &request(6 * one))), 6 * one);
 
         let fetch = harness.send(11, &request(6 * one + 1));
         harness.pass_ms(499);
@@ -179,7 +179,7 @@ fn a_fetch_does_not_wait_for_a_batch_that_no_longer_fits() {
             ..waiting(&[0, 1], 1_000)
         };
         let one = batch(&[&"v".repeat(100)]).len();
-        assert_eq!(sizes(&fetched(harness.ask(11, &request))), [(0, one), (1, 0)]);
+        assert_eq!(sizes(&fetched(harness.call(11, &request))), [(0, one), (1, 0)]);
     }
 }
 
@@ -193,7 +193,7 @@ fn old_consumers_get_all_small_partitions_from_files() {
             max_bytes: 1 << 20,
             ..fetch_of(&[("t", &ALL)], (0, -1))
         };
-        let found = sizes(&fetched(cold(harness).ask(3, &request)));
+        let found = sizes(&fetched(cold(harness).call(3, &request)));
         assert!(found.iter().all(|(_, bytes)| *bytes > 100), "{found:?}");
     }
 }
@@ -205,7 +205,7 @@ fn a_session_gets_the_same_responses_from_one_shard_and_from_many() {
     let [one, many] = [1, 5].map(|shards| {
         let (mut harness, mut random) = (broker(shards), Random::new(4));
         harness.connect(connections[1]);
-        let session = fetched(harness.ask(11, &fetch_of(&[("t", &ALL)], (0, 0)))).session_id;
+        let session = fetched(harness.call(11, &fetch_of(&[("t", &ALL)], (0, 0)))).session_id;
         let (mut moved, mut connection, mut history) = (Vec::<(i32, i64)>::new(), 0, Vec::new());
         for epoch in 1..400 {
             let partition = (random.next() % 8) as i32;
@@ -291,7 +291,7 @@ fn a_consumer_without_a_session_gets_the_same_responses_from_one_shard_and_from_
             for data in &response.responses[0].partitions {
                 offsets[data.partition_index as usize] = data.high_watermark.max(0);
                 if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                    let written = harness.ask(9, &produce(1, &[(data.partition_index, batch(&["a"]))]));
+                    let written = harness.call(9, &produce(1, &[(data.partition_index, batch(&["a"]))]));
                     offsets[data.partition_index as usize] = partitions_of(written)[0].base_offset;
                 }
             }
@@ -316,13 +316,13 @@ fn delete_all_records(harness: &mut Harness, partition_index: i32) {
         topics: vec![topic],
         timeout_ms: 1_000,
     };
-    harness.ask(2, &request);
+    harness.call(2, &request);
 }
 
 #[test]
 fn a_session_that_an_idle_shard_has_lost_ends() {
     let mut harness = broker(8);
-    let session = fetched(harness.ask(11, &fetch_of(&[("t", &ALL)], (0, 0)))).session_id;
+    let session = fetched(harness.call(11, &fetch_of(&[("t", &ALL)], (0, 0)))).session_id;
     let request = FetchRequest {
         max_wait_ms: 500,
         ..fetch_of(&[], (session, 1))
@@ -376,8 +376,8 @@ fn a_fetch_waits_for_its_time_or_for_any_shard() {
 #[test]
 fn a_session_grows_into_other_shards_and_goes_on_with_another_connection() {
     let mut harness = broker(8);
-    let session = fetched(harness.ask(11, &fetch_of(&[("t", &[2])], (0, 0)))).session_id;
-    let grown = fetched(harness.ask(11, &fetch_of(&[("t", &[4, 6])], (session, 1))));
+    let session = fetched(harness.call(11, &fetch_of(&[("t", &[2])], (0, 0)))).session_id;
+    let grown = fetched(harness.call(11, &fetch_of(&[("t", &[4, 6])], (session, 1))));
     assert_eq!((grown.session_id, grown.responses.len()), (session, 1));
     assert_eq!(sizes(&grown).len(), 2);
 
@@ -404,7 +404,7 @@ fn a_session_grows_into_other_shards_and_goes_on_with_another_connection() {
         ["t-6"]
     );
 
-    let code = |harness: &mut Harness, session| fetched(harness.ask(11, &fetch_of(&[], session))).error_code;
+    let code = |harness: &mut Harness, session| fetched(harness.call(11, &fetch_of(&[], session))).error_code;
     assert_eq!(
         code(&mut harness, (session, 2)),
         ErrorCode::INVALID_FETCH_SESSION_EPOCH
@@ -425,10 +425,10 @@ fn no_partition_of_a_session_starves_when_the_response_holds_one_batch() {
         max_bytes: 1,
         ..fetch_of(topics, session)
     };
-    let session = fetched(harness.ask(11, &small(&[("t", &ALL)], (0, 0)))).session_id;
+    let session = fetched(harness.call(11, &small(&[("t", &ALL)], (0, 0)))).session_id;
     let mut served: Vec<i32> = Vec::new();
     for epoch in 1..=PARTITIONS {
-        let with_records = sizes(&fetched(harness.ask(11, &small(&[], (session, epoch)))));
+        let with_records = sizes(&fetched(harness.call(11, &small(&[], (session, epoch)))));
         served.extend(
             with_records
                 .iter()
@@ -444,12 +444,12 @@ fn no_partition_of_a_session_starves_when_the_response_holds_one_batch() {
 fn a_session_finds_a_topic_that_is_created_after_it() {
     let mut harness = Harness::new(&[("klamm.shards", "8")]);
     let full = fetch_of(&[("t", &ALL)], (0, 0));
-    let session = fetched(harness.ask(11, &full)).session_id;
+    let session = fetched(harness.call(11, &full)).session_id;
     harness.create_topic("t", PARTITIONS, &[]);
     write(&mut harness, 5, 1);
-    let mut response = fetched(harness.ask(11, &fetch_of(&[], (session, 1))));
+    let mut response = fetched(harness.call(11, &fetch_of(&[], (session, 1))));
     if response.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND {
-        response = fetched(harness.ask(11, &full));
+        response = fetched(harness.call(11, &full));
     }
     let mut partitions = response.responses[0].partitions.iter();
     assert!(
@@ -468,7 +468,7 @@ fn a_broker_restarts_with_another_number_of_shards() {
     let mut harness = broker(2);
     let batches = ALL.map(|partition| (7 - partition, batch(&["a"])));
     for (offset, shards) in (0..).zip(["5", "1", "64"]) {
-        let written = partitions_of(harness.ask(9, &produce(-1, &batches)));
+        let written = partitions_of(harness.call(9, &produce(-1, &batches)));
         let offsets = written
             .iter()
             .map(|partition| (partition.index, partition.base_offset));

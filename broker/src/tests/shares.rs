@@ -52,7 +52,7 @@ fn harness_with(settings: &[(&str, &str)]) -> Harness {
         key: GROUP.into(),
         ..Default::default()
     };
-    harness.ask(2, &find);
+    harness.call(2, &find);
     harness
 }
 
@@ -75,7 +75,7 @@ fn set_on(harness: &mut Harness, of: (i8, &'static str), name: &'static str, val
         }],
         ..Default::default()
     };
-    let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request));
+    let response = expect_response!(IncrementalAlterConfigs, harness.call(1, &request));
     assert_eq!(response.responses[0].error_code, ErrorCode::NONE);
 }
 
@@ -90,7 +90,7 @@ fn join(harness: &mut Harness, member: &'static str) {
             rack_id: None,
             subscribed_topic_names: Some(vec!["t".into()]),
         };
-        let response = expect_response!(ShareGroupHeartbeat, harness.ask(1, &request));
+        let response = expect_response!(ShareGroupHeartbeat, harness.call(1, &request));
         assert_eq!(response.error_code, ErrorCode::NONE);
         epoch = response.member_epoch;
         if response
@@ -127,7 +127,7 @@ fn produce_to(harness: &mut Harness, index: i32, records: Records) {
         topic_data: vec![topic],
         ..Default::default()
     };
-    let response = expect_response!(Produce, harness.ask(9, &request));
+    let response = expect_response!(Produce, harness.call(9, &request));
     assert_eq!(
         response.responses[0].partition_responses[0].error_code,
         ErrorCode::NONE
@@ -235,7 +235,7 @@ fn acknowledge(
         }],
         ..Default::default()
     };
-    let response = expect_response!(ShareAcknowledge, harness.ask(1, &request));
+    let response = expect_response!(ShareAcknowledge, harness.call(1, &request));
     match response.error_code {
         ErrorCode::NONE => response.responses[0].partitions[0].error_code,
         code => code,
@@ -536,7 +536,7 @@ fn letters(harness: &mut Harness, topic: &'static str) -> Vec<(Option<String>, O
         }],
         ..Default::default()
     };
-    let response = expect_response!(Fetch, harness.ask(11, &request));
+    let response = expect_response!(Fetch, harness.call(11, &request));
     let records = response.responses[0].partitions[0]
         .records
         .clone()
@@ -746,7 +746,7 @@ fn grow(harness: &mut Harness, count: i32) {
         topics: vec![more],
         ..Default::default()
     };
-    harness.ask(3, &more);
+    harness.call(3, &more);
 }
 
 #[test]
@@ -852,7 +852,7 @@ fn no_state_is_stored_for_a_partition_that_does_not_exist() {
             partitions: partitions.into(),
         }],
     };
-    let response = expect_response!(InitializeShareGroupState, harness.ask(0, &request));
+    let response = expect_response!(InitializeShareGroupState, harness.call(0, &request));
     let codes: Vec<_> = response.results[0]
         .partitions
         .iter()

@@ -36,7 +36,7 @@ fn restart_with_limit(harness: Harness) -> Harness {
 
 fn take_snapshot(harness: &Harness) -> MetricsSnapshot {
     let mut snapshot = MetricsSnapshot::default();
-    harness.state_machines.node.survey(&mut snapshot);
+    harness.state_machines.node.collect_metrics(&mut snapshot);
     snapshot
 }
 
@@ -52,7 +52,7 @@ fn write_first_batch(harness: &mut Harness, producer: i64, partition: i32, age_m
     builder.producer(1_000_000 + producer, 0, 0);
     builder.append(harness.now.unix_ms - age_ms, None, Some(b"x"));
     let request = produce(-1, &[(partition, Records::from(builder.finish().to_bytes()))]);
-    let response = partitions_of(harness.ask(9, &request)).remove(0);
+    let response = partitions_of(harness.call(9, &request)).remove(0);
     assert_eq!(response.error_code, ErrorCode::NONE);
     response.base_offset
 }
@@ -112,7 +112,7 @@ fn commit_offset(harness: &mut Harness, group: &str, partition: i32, offset: i64
     let mut request = groups::commit(offset);
     request.group_id = group.to_owned().into();
     request.topics[0].partitions[0].partition_index = partition;
-    expect_response!(OffsetCommit, harness.ask(7, &request)).topics[0].partitions[0].error_code
+    expect_response!(OffsetCommit, harness.call(7, &request)).topics[0].partitions[0].error_code
 }
 
 fn join_consumer_group(harness: &mut Harness, group: &str, member: usize) -> ErrorCode {
@@ -128,7 +128,7 @@ fn send_join(harness: &mut Harness, group: &str, member: usize) -> ConsumerGroup
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &request))
+    expect_response!(ConsumerGroupHeartbeat, harness.call(1, &request))
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn offsets_above_their_share_are_loaded_whole_and_move_on_while_new_ones_are_ref
     assert_eq!(refusal.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
     assert!(refusal.error_message.unwrap().contains("klamm.memory.bytes"));
     let groups_names = names.into_iter().map(Into::into).collect();
-    harness.ask(2, &DeleteGroupsRequest { groups_names });
+    harness.call(2, &DeleteGroupsRequest { groups_names });
     assert_eq!(used_bytes(&harness, "groups"), 0);
     assert_eq!(commit_offset(&mut harness, "new", 1, 0), ErrorCode::NONE);
 }
@@ -187,7 +187,7 @@ fn groups_without_members_and_offsets_make_way_for_new_ones() {
             member_epoch: -1,
             ..Default::default()
         };
-        harness.ask(1, &leave);
+        harness.call(1, &leave);
     }
     assert_eq!(groups::fetch_committed(&mut harness), Ok(7));
 }
@@ -212,7 +212,7 @@ fn new_members_are_refused_until_others_have_gone() {
         ..Default::default()
     };
     let join_classic =
-        |harness: &mut Harness| expect_response!(JoinGroup, harness.ask(5, &request)).error_code;
+        |harness: &mut Harness| expect_response!(JoinGroup, harness.call(5, &request)).error_code;
     assert_eq!(join_classic(&mut harness), ErrorCode::GROUP_MAX_SIZE_REACHED);
     harness.pass_ms(60_000);
     assert_eq!(join_classic(&mut harness), ErrorCode::MEMBER_ID_REQUIRED);
@@ -224,14 +224,14 @@ fn init_producer(harness: &mut Harness, id: usize) -> InitProducerIdResponse {
         transaction_timeout_ms: 10_000,
         ..Default::default()
     };
-    expect_response!(InitProducerId, harness.ask(4, &request))
+    expect_response!(InitProducerId, harness.call(4, &request))
 }
 
 fn knows_id(harness: &mut Harness, id: &'static str) -> bool {
     let request = DescribeTransactionsRequest {
         transactional_ids: vec![id.into()],
     };
-    let response = expect_response!(DescribeTransactions, harness.ask(0, &request));
+    let response = expect_response!(DescribeTransactions, harness.call(0, &request));
     response.transaction_states[0].error_code.is_none()
 }
 
@@ -268,7 +268,7 @@ fn the_oldest_idle_ids_are_forgotten_and_those_in_use_are_not() {
         transactional_id: Some("klamm-registry".into()),
         ..request
     };
-    harness.ask(4, &of_registry);
+    harness.call(4, &of_registry);
     use_up_ids(&mut harness, 0..200);
     let known = ["x", "connected", "0", "110", "125", "199"].map(|id| knows_id(&mut harness, id));
     assert_eq!(known, [true, true, false, false, true, true]);
@@ -346,7 +346,7 @@ fn with_an_explicit_expiry_new_ids_are_refused_and_new_transactions_wait_for_ope
             }],
             ..Default::default()
         };
-        let response = expect_response!(AddPartitionsToTxn, harness.ask(3, &request));
+        let response = expect_response!(AddPartitionsToTxn, harness.call(3, &request));
         response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     };
     assert_eq!(

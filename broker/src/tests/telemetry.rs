@@ -43,7 +43,7 @@ fn subscribe(
         resources: vec![resource],
         validate_only: false,
     };
-    expect_response!(IncrementalAlterConfigs, harness.ask(1, &request)).responses[0].error_code
+    expect_response!(IncrementalAlterConfigs, harness.call(1, &request)).responses[0].error_code
 }
 
 /// A client on a connection of its own.
@@ -66,7 +66,7 @@ impl Client {
         }
     }
 
-    fn ask(&mut self, harness: &mut Harness) -> GetTelemetrySubscriptionsResponse {
+    fn call(&mut self, harness: &mut Harness) -> GetTelemetrySubscriptionsResponse {
         let request = GetTelemetrySubscriptionsRequest {
             client_instance_id: self.instance,
         };
@@ -98,7 +98,7 @@ impl Client {
 /// Clients with values, and how many are left out.
 fn shown(harness: &Harness) -> (usize, usize) {
     let mut snapshot = crate::control_plane::metrics::MetricsSnapshot::default();
-    while harness.state_machines.node.survey(&mut snapshot) {}
+    while harness.state_machines.node.collect_metrics(&mut snapshot) {}
     let is_whole = |report: &Arc<Report>| report.samples.len() == 2;
     assert!(snapshot.reports.iter().all(is_whole));
     (snapshot.reports.len(), snapshot.reports_left_out)
@@ -108,7 +108,7 @@ fn shown(harness: &Harness) -> (usize, usize) {
 fn telemetry_is_offered_only_while_a_subscription_exists() {
     let mut harness = Harness::new(&[]);
     let offered = |harness: &mut Harness| {
-        let apis = expect_response!(ApiVersions, harness.ask(0, &ApiVersionsRequest::default())).api_keys;
+        let apis = expect_response!(ApiVersions, harness.call(0, &ApiVersionsRequest::default())).api_keys;
         apis.iter().filter(|api| matches!(api.api_key, 71 | 72)).count()
     };
     assert_eq!(offered(&mut harness), 0);
@@ -122,7 +122,7 @@ fn telemetry_is_offered_only_while_a_subscription_exists() {
 fn a_client_is_asked_for_what_all_subscriptions_that_match_it_say() {
     let mut harness = Harness::new(&[]);
     let mut app = Client::new(&mut harness, 1, "app-1");
-    let nothing = app.ask(&mut harness);
+    let nothing = app.call(&mut harness);
     assert_eq!(nothing.push_interval_ms, 300_000);
     assert!(nothing.requested_metrics.is_empty() && !app.instance.is_zero());
     let of_apps = [
@@ -136,16 +136,16 @@ fn a_client_is_asked_for_what_all_subscriptions_that_match_it_say() {
         ErrorCode::NONE
     );
     // The subscriptions have changed, so it may ask again at once.
-    let wanted = app.ask(&mut harness);
+    let wanted = app.call(&mut harness);
     assert_eq!(wanted.push_interval_ms, 60_000);
     assert_eq!(wanted.requested_metrics, ["a", "b", "c"]);
     let mut other = Client::new(&mut harness, 2, "other");
-    assert_eq!(other.ask(&mut harness).requested_metrics, ["a", "c"]);
+    assert_eq!(other.call(&mut harness).requested_metrics, ["a", "c"]);
     subscribe(&mut harness, "all", &[("metrics", Some("*"))]);
-    assert_eq!(app.ask(&mut harness).requested_metrics, ["*"]);
+    assert_eq!(app.call(&mut harness).requested_metrics, ["*"]);
     let listed = expect_response!(
         ListConfigResources,
-        harness.ask(0, &ListConfigResourcesRequest::default())
+        harness.call(0, &ListConfigResourcesRequest::default())
     );
     let names: Vec<_> = listed
         .config_resources
@@ -157,7 +157,7 @@ fn a_client_is_asked_for_what_all_subscriptions_that_match_it_say() {
     subscribe(&mut harness, "all", &[("metrics", None)]);
     let listed = expect_response!(
         ListConfigResources,
-        harness.ask(0, &ListConfigResourcesRequest::default())
+        harness.call(0, &ListConfigResourcesRequest::default())
     );
     assert_eq!(listed.config_resources.len(), 1);
     for wrong in [("interval.ms", "7"), ("match", "client_id=("), ("colour", "blue")] {
@@ -178,7 +178,7 @@ fn a_report_is_shown_until_its_client_goes_or_falls_silent() {
         &[("metrics", Some("*")), ("interval.ms", Some("60000"))],
     );
     let mut client = Client::new(&mut harness, 1, "app");
-    client.ask(&mut harness);
+    client.call(&mut harness);
     assert_eq!(client.push(&mut harness, |_| {}), ErrorCode::NONE);
     assert_eq!(shown(&harness), (1, 0));
     harness.pass_ms(4 * MINUTE_MS);
@@ -207,9 +207,9 @@ fn an_early_oversized_or_broken_report_gets_kafkas_error() {
         &[("metrics", Some("*")), ("interval.ms", Some("60000"))],
     );
     let mut client = Client::new(&mut harness, 1, "app");
-    client.ask(&mut harness);
+    client.call(&mut harness);
     assert_eq!(
-        client.ask(&mut harness).error_code,
+        client.call(&mut harness).error_code,
         ErrorCode::THROTTLING_QUOTA_EXCEEDED
     );
     assert_eq!(client.push(&mut harness, |_| {}), ErrorCode::NONE);
@@ -249,7 +249,7 @@ fn an_early_oversized_or_broken_report_gets_kafkas_error() {
         assert_eq!(client.push(&mut harness, change), code);
     }
     // The error reported that its subscription is outdated, so the client may request a new one at once.
-    assert_eq!(client.ask(&mut harness).error_code, ErrorCode::NONE);
+    assert_eq!(client.call(&mut harness).error_code, ErrorCode::NONE);
     assert_eq!(
         client.push(&mut harness, |push| push.terminating = true),
         ErrorCode::NONE
@@ -265,7 +265,7 @@ fn reports_beyond_the_client_limit_are_dropped_until_a_client_leaves() {
     let clients: Vec<Client> = (0..=REPORTING_CLIENTS_MAX as u64)
         .map(|number| {
             let mut client = Client::new(&mut harness, number, "app");
-            client.ask(&mut harness);
+            client.call(&mut harness);
             assert_eq!(client.push(&mut harness, |_| {}), ErrorCode::NONE);
             client
         })

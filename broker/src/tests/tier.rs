@@ -71,7 +71,7 @@ fn write_at(harness: &mut Harness, partition: i32, timestamp_ms: i64, value: &st
     let mut batch = BatchBuilder::new(Compression::None);
     batch.append(timestamp_ms, None, Some(value.as_bytes()));
     let records = Records::from(batch.finish().to_bytes());
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(partition, records)])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(partition, records)])));
     assert_eq!(response[0].error_code, ErrorCode::NONE);
 }
 
@@ -96,7 +96,7 @@ fn offset(harness: &mut Harness, timestamp: i64) -> i64 {
         }],
         ..Default::default()
     };
-    let response = expect_response!(ListOffsets, harness.ask(11, &request))
+    let response = expect_response!(ListOffsets, harness.call(11, &request))
         .topics
         .remove(0)
         .partitions
@@ -114,7 +114,7 @@ fn offsets(harness: &mut Harness) -> [i64; 4] {
 fn read_all(harness: &mut Harness) -> Vec<i64> {
     let (mut next, end, mut numbers) = (offset(harness, EARLIEST), offset(harness, -1), Vec::new());
     while next < end {
-        let read = values(&fetched(harness.ask(11, &fetch(next, 500, 1))));
+        let read = values(&fetched(harness.call(11, &fetch(next, 500, 1))));
         assert!(!read.is_empty(), "nothing at {next}");
         next += read.len() as i64;
         numbers.extend(read.iter().map(|value| value[..4].parse::<i64>().unwrap()));
@@ -123,7 +123,7 @@ fn read_all(harness: &mut Harness) -> Vec<i64> {
 }
 
 fn error_at(harness: &mut Harness, offset: i64) -> ErrorCode {
-    fetched(harness.ask(11, &fetch(offset, 500, 1))).responses[0].partitions[0].error_code
+    fetched(harness.call(11, &fetch(offset, 500, 1))).responses[0].partitions[0].error_code
 }
 
 fn set(harness: &mut Harness, configs: &[(&'static str, &'static str)]) -> Result<(), String> {
@@ -140,7 +140,7 @@ fn set(harness: &mut Harness, configs: &[(&'static str, &'static str)]) -> Resul
         }],
         ..Default::default()
     };
-    let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request))
+    let response = expect_response!(IncrementalAlterConfigs, harness.call(1, &request))
         .responses
         .remove(0);
     match response.error_code {
@@ -161,7 +161,7 @@ fn delete_before(harness: &mut Harness, offset: i64) -> i64 {
         }],
         timeout_ms: 1_000,
     };
-    expect_response!(DeleteRecords, harness.ask(2, &request)).topics[0].partitions[0].low_watermark
+    expect_response!(DeleteRecords, harness.call(2, &request)).topics[0].partitions[0].low_watermark
 }
 
 fn figures(harness: &Harness) -> TierMetrics {
@@ -205,10 +205,10 @@ fn records_in_the_tier_are_charged_to_a_fetch_by_their_size() {
         assert_eq!(offsets(&mut harness), [0, 2, 1, 2]);
         let mut request = super::fetch::fetch_of(&[("t", &[1, 0])], (0, -1));
         // This one has the blocks downloaded.
-        harness.ask(11, &request);
+        harness.call(11, &request);
         for (max_bytes, batches) in [(1 << 20, [2, 2]), (3_500, [2, 1]), (2_500, [2, 0]), (1, [1, 0])] {
             request.max_bytes = max_bytes;
-            let response = fetched(harness.ask(11, &request));
+            let response = fetched(harness.call(11, &request));
             let partitions = response.responses[0].partitions.iter();
             let found = partitions.map(|data| data.records.as_ref().unwrap().len() / 1_000);
             assert_eq!(
@@ -518,7 +518,7 @@ fn a_hanging_download_delays_no_other_partition_and_serves_the_next_fetch() {
         ..Default::default()
     });
     for _ in 0..3 {
-        let response = fetched(harness.ask(11, &both)).responses.remove(0).partitions;
+        let response = fetched(harness.call(11, &both)).responses.remove(0).partitions;
         let is_empty = response
             .iter()
             .map(|one| one.records.as_ref().unwrap().is_empty());
@@ -541,7 +541,7 @@ fn the_cache_is_bounded_and_a_quota_slows_downloads() {
     harness.pass_ms(3_000);
     let (began_ms, mut next) = (harness.now.elapsed_ms, 0);
     while next < 30 {
-        next += values(&fetched(harness.ask(11, &fetch(next, 0, 1)))).len() as i64;
+        next += values(&fetched(harness.call(11, &fetch(next, 0, 1)))).len() as i64;
         harness.pass_ms(10);
         assert!(figures(&harness).cache_bytes <= 4 << 20);
     }
@@ -573,7 +573,7 @@ fn an_open_transaction_is_not_uploaded_and_its_abort_is_known_however_late_it_co
         key_type: 1,
         ..Default::default()
     };
-    harness.ask(2, &find);
+    harness.call(2, &find);
     let mut producer = transactions::init(&mut harness);
     fill(&mut harness, 0..1);
     assert_eq!(
@@ -594,7 +594,7 @@ fn an_open_transaction_is_not_uploaded_and_its_abort_is_known_however_late_it_co
     for (from, first_offsets) in [(0, vec![]), (1, vec![1]), (9, vec![1]), (10, vec![])] {
         let mut request = fetch(from, 500, 1);
         request.isolation_level = 1;
-        let response = fetched(harness.ask(11, &request))
+        let response = fetched(harness.call(11, &request))
             .responses
             .remove(0)
             .partitions

@@ -70,7 +70,7 @@ pub(super) fn broker() -> Harness {
             key_type,
             ..Default::default()
         };
-        let found = expect_response!(FindCoordinator, harness.ask(2, &request));
+        let found = expect_response!(FindCoordinator, harness.call(2, &request));
         assert_eq!((found.error_code, found.node_id), (ErrorCode::NONE, 1));
     }
     harness
@@ -85,7 +85,7 @@ fn try_init(harness: &mut Harness, version: i16, known: Option<Producer>) -> Res
     if let Some(known) = known {
         (request.producer_id, request.producer_epoch) = (known.id, known.epoch);
     }
-    let response = expect_response!(InitProducerId, harness.ask(version, &request));
+    let response = expect_response!(InitProducerId, harness.call(version, &request));
     match response.error_code {
         ErrorCode::NONE => Ok(Producer {
             id: response.producer_id,
@@ -110,7 +110,7 @@ pub(super) fn add(harness: &mut Harness, producer: Producer, partitions: &[i32])
         }],
         ..Default::default()
     };
-    let response = expect_response!(AddPartitionsToTxn, harness.ask(3, &request));
+    let response = expect_response!(AddPartitionsToTxn, harness.call(3, &request));
     response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
 }
 
@@ -138,7 +138,7 @@ pub(super) fn append(
     value: &str,
 ) -> ErrorCode {
     let request = transactional(partition, batch(producer, sequence, value));
-    partitions_of(harness.ask(client.produce, &request))[0].error_code
+    partitions_of(harness.call(client.produce, &request))[0].error_code
 }
 
 pub(super) fn try_end(
@@ -153,7 +153,7 @@ pub(super) fn try_end(
         producer_epoch: producer.epoch,
         committed: commit,
     };
-    let response = expect_response!(EndTxn, harness.ask(client.end, &request));
+    let response = expect_response!(EndTxn, harness.call(client.end, &request));
     match response.error_code {
         ErrorCode::NONE if client.end < 5 => Ok(producer),
         ErrorCode::NONE => Ok(Producer {
@@ -201,7 +201,7 @@ pub(super) fn read(harness: &mut Harness, partition: i32, committed: bool) -> Ve
     let mut request = fetch(0, 0, 1);
     request.topics[0].partitions[0].partition = partition;
     request.isolation_level = i8::from(committed);
-    let response = expect_response!(Fetch, harness.ask(11, &request));
+    let response = expect_response!(Fetch, harness.call(11, &request));
     assert_eq!(
         response.responses[0].partitions[0].aborted_transactions.is_some(),
         committed
@@ -227,14 +227,14 @@ fn list_offset(harness: &mut Harness, partition: i32, timestamp: i64) -> i64 {
         }],
         ..Default::default()
     };
-    expect_response!(ListOffsets, harness.ask(7, &request)).topics[0].partitions[0].offset
+    expect_response!(ListOffsets, harness.call(7, &request)).topics[0].partitions[0].offset
 }
 
 pub(super) fn state(harness: &mut Harness) -> String {
     let request = DescribeTransactionsRequest {
         transactional_ids: vec!["x".into()],
     };
-    let response = expect_response!(DescribeTransactions, harness.ask(0, &request));
+    let response = expect_response!(DescribeTransactions, harness.call(0, &request));
     response.transaction_states[0].transaction_state.to_string()
 }
 
@@ -258,7 +258,7 @@ fn offset_commit(producer: Producer, offset: i64) -> TxnOffsetCommitRequest {
 
 fn commit_offset(harness: &mut Harness, client: Client, producer: Producer, offset: i64) -> ErrorCode {
     let request = offset_commit(producer, offset);
-    let response = expect_response!(TxnOffsetCommit, harness.ask(client.commit, &request));
+    let response = expect_response!(TxnOffsetCommit, harness.call(client.commit, &request));
     response.topics[0].partitions[0].error_code
 }
 
@@ -272,7 +272,7 @@ fn committed_offset(harness: &mut Harness, require_stable: bool) -> Result<i64, 
         }]),
         ..Default::default()
     };
-    let response = expect_response!(OffsetFetch, harness.ask(7, &request));
+    let response = expect_response!(OffsetFetch, harness.call(7, &request));
     let partition = &response.topics[0].partitions[0];
     match partition.error_code {
         ErrorCode::NONE => Ok(partition.committed_offset),
@@ -348,7 +348,7 @@ fn a_failed_read_of_committed_records_takes_its_directory_offline() {
     for call in 0..calls {
         let mut harness = prepared();
         harness.disk.fail_call(harness.disk.calls() + call, Fault::Io);
-        let response = expect_response!(Fetch, harness.ask(11, &request));
+        let response = expect_response!(Fetch, harness.call(11, &request));
         // A damaged index is not used.
         if response.responses[0].partitions[0].error_code == ErrorCode::NONE {
             assert_eq!(committed_values(&response), ["true"], "call {call}");
@@ -356,7 +356,7 @@ fn a_failed_read_of_committed_records_takes_its_directory_offline() {
         }
         failed += 1;
         let records = [(1, super::batch(&["b"])), (0, super::batch(&["a"]))];
-        let response = partitions_of(harness.ask(9, &produce(-1, &records)));
+        let response = partitions_of(harness.call(9, &produce(-1, &records)));
         let codes: Vec<_> = response.iter().map(|partition| partition.error_code).collect();
         assert_eq!(
             codes,
@@ -409,7 +409,7 @@ fn a_batch_of_no_transaction_is_refused_as_the_client_understands_it() {
     ] {
         let request = transactional(0, batch(producer, 0, "a"));
         assert_eq!(
-            partitions_of(harness.ask(version, &request))[0].error_code,
+            partitions_of(harness.call(version, &request))[0].error_code,
             code,
             "version {version}"
         );
@@ -423,7 +423,7 @@ fn a_batch_of_no_transaction_is_refused_as_the_client_understands_it() {
         ErrorCode::INVALID_PRODUCER_ID_MAPPING
     );
     let request = produce(-1, &[(0, batch(producer, 0, "a"))]);
-    let code = partitions_of(harness.ask(9, &request))[0].error_code;
+    let code = partitions_of(harness.call(9, &request))[0].error_code;
     assert_eq!(code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     assert!(read(&mut harness, 0, false).is_empty());
 }
@@ -444,7 +444,7 @@ fn a_transactional_batch_without_transaction_fails_the_whole_request() {
     let mut harness = broker();
     let producer = init(&mut harness);
     let request = produce(-1, &[(0, batch(producer, 0, "a")), (1, super::batch(&["b"]))]);
-    for response in partitions_of(harness.ask(9, &request)) {
+    for response in partitions_of(harness.call(9, &request)) {
         assert_eq!(
             response.error_code,
             ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED

@@ -32,7 +32,7 @@ fn harness() -> Harness {
         key: "g".into(),
         ..Default::default()
     };
-    harness.ask(0, &find);
+    harness.call(0, &find);
     harness
 }
 
@@ -552,7 +552,7 @@ fn transactions_respond_in_every_version() {
         key_type: 1,
         ..Default::default()
     };
-    harness.ask(2, &find);
+    harness.call(2, &find);
     in_every_version(harness, |_, _| init_producer_id::InitProducerIdRequest {
         transactional_id: Some("x".into()),
         transaction_timeout_ms: 1_000,

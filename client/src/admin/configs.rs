@@ -190,7 +190,7 @@ impl Admin {
     /// too.
     ///
     /// # Errors
-    /// [`Error::Refused`], for instance for an unknown topic; those of `Cluster::ask`.
+    /// [`Error::Refused`], for instance for an unknown topic; those of `Cluster::call`.
     pub async fn configs(
         &self,
         resource: &ConfigResource,
@@ -244,9 +244,9 @@ impl Admin {
             let response = match resource.broker() {
                 Some(id) => {
                     self.cluster.refresh(Some(&[]), false).await?;
-                    self.cluster.ask(id, &request).await?
+                    self.cluster.call(id, &request).await?
                 }
-                None => self.cluster.ask_any(&request).await?,
+                None => self.cluster.call_any(&request).await?,
             };
             let mut entries = Vec::new();
             for result in response.results {
@@ -264,7 +264,7 @@ impl Admin {
     /// All configurations of several topics, by the topic's name.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`. A topic that cannot be described has an error of its own.
+    /// Those of `Cluster::call`. A topic that cannot be described has an error of its own.
     pub async fn topic_configs<'a>(
         &self,
         topics: impl Iterator<Item = &'a Str>,
@@ -272,7 +272,7 @@ impl Admin {
         let topics: Vec<ConfigResource> = topics.cloned().map(ConfigResource::Topic).collect();
         let mut found = BTreeMap::new();
         for some in topics.chunks(TOPICS_PER_REQUEST) {
-            let response = self.cluster.ask_any(&describe(some, None, false)).await?;
+            let response = self.cluster.call_any(&describe(some, None, false)).await?;
             for result in response.results {
                 let name = result.resource_name;
                 let what = || ConfigResource::Topic(name.clone()).description();
@@ -287,7 +287,7 @@ impl Admin {
     /// Whether a topic is a mirror, which `klamm mirror` writes. `false` if it does not exist.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn is_mirror(&self, topic: &Str) -> Result<bool, Error> {
         let describe_resource = self.topic_configs(std::iter::once(topic)).await?;
         let entries = describe_resource.values().flatten().flatten();
@@ -301,7 +301,7 @@ impl Admin {
     /// keeps those of its source, and a topic whose settings the client may not see stays as it is.
     ///
     /// # Errors
-    /// If the topic has other settings, and the cluster does not change them; those of `Cluster::ask`.
+    /// If the topic has other settings, and the cluster does not change them; those of `Cluster::call`.
     pub async fn keep_state(&self, topic: &Str, cleanup: CleanupPolicy) -> Result<(), Error> {
         let Some(Ok(entries)) = self.topic_configs(std::iter::once(topic)).await?.remove(topic) else {
             return Ok(());
@@ -325,7 +325,7 @@ impl Admin {
     /// Changes configurations: all of them or none.
     ///
     /// # Errors
-    /// [`Error::Refused`], for instance for a value that is not allowed; those of `Cluster::ask`.
+    /// [`Error::Refused`], for instance for a value that is not allowed; those of `Cluster::call`.
     pub fn alter_configs<'a>(
         &'a self,
         resource: &'a ConfigResource,
@@ -365,9 +365,9 @@ impl Admin {
             let response = match resource.broker() {
                 Some(id) => {
                     self.cluster.refresh(Some(&[]), false).await?;
-                    self.cluster.ask(id, &request).await?
+                    self.cluster.call(id, &request).await?
                 }
-                None => self.cluster.ask_any(&request).await?,
+                None => self.cluster.call_any(&request).await?,
             };
             for result in response.responses {
                 Error::check(

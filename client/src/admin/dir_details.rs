@@ -34,7 +34,7 @@ impl Admin {
     /// The details of a broker's log directories, by their paths. Kafka has none.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn dir_details(&self, broker: i32) -> Result<BTreeMap<Str, DirDetails>, Error> {
         let topic = DescribableLogDirTopic {
             topic: DIR_DETAILS,
@@ -43,7 +43,7 @@ impl Admin {
         let request = DescribeLogDirsRequest {
             topics: Some(vec![topic]),
         };
-        let response = self.cluster.ask(broker, &request).await?;
+        let response = self.cluster.call(broker, &request).await?;
         let details = response.results.into_iter().filter_map(|dir| {
             let topic = dir.topics.iter().find(|topic| topic.name == DIR_DETAILS)?;
             let fields = topic.partitions.first()?;

@@ -54,14 +54,14 @@ impl Admin {
     /// All groups, of every broker.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub fn groups(&self) -> CallFuture<'_, Vec<GroupListing>> {
         Box::pin(async move {
             let metadata = self.cluster.refresh(Some(&[]), false).await?;
             let mut groups = BTreeMap::new();
             for &broker in metadata.brokers.keys() {
                 let ask = || async {
-                    let response = self.cluster.ask(broker, &ListGroupsRequest::default()).await?;
+                    let response = self.cluster.call(broker, &ListGroupsRequest::default()).await?;
                     Error::check(
                         || format!("listing the groups of broker {broker}"),
                         response.error_code,
@@ -87,7 +87,7 @@ impl Admin {
     /// see the topic of the offsets cannot tell, and gets `true`.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn has_all_coordinators(&self) -> Result<bool, Error> {
         let metadata = self.cluster.refresh(Some(&[OFFSETS_TOPIC]), false).await?;
         let offsets = metadata.topics.get(&OFFSETS_TOPIC);
@@ -97,7 +97,7 @@ impl Admin {
     /// One group; `None` if there is none with this name.
     ///
     /// # Errors
-    /// [`Error::Refused`]; those of `Cluster::ask`.
+    /// [`Error::Refused`]; those of `Cluster::call`.
     pub fn group<'a>(&'a self, group: &'a Str) -> CallFuture<'a, Option<GroupDescription>> {
         Box::pin(async move {
             if let Some(known) = self.classic_group(group).await? {
@@ -131,7 +131,7 @@ impl Admin {
         };
         let ask = || async {
             let coordinator = self.cluster.coordinator(group).await?;
-            let mut response = match self.cluster.ask(coordinator, &request).await {
+            let mut response = match self.cluster.call(coordinator, &request).await {
                 Err(Error::Connection {
                     reason: ConnectionError::NotServed { .. },
                     ..
@@ -184,7 +184,7 @@ impl Admin {
         };
         let ask = || async {
             let coordinator = self.cluster.coordinator(group).await?;
-            let mut response = self.cluster.ask(coordinator, &request).await?;
+            let mut response = self.cluster.call(coordinator, &request).await?;
             let Some(describe_resource) = response.groups.pop() else {
                 return Ok(None);
             };
@@ -216,13 +216,13 @@ impl Admin {
     /// Deletes a group that has no members, with its committed offsets.
     ///
     /// # Errors
-    /// [`Error::Refused`]: NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND; those of `Cluster::ask`.
+    /// [`Error::Refused`]: NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND; those of `Cluster::call`.
     pub async fn delete_group(&self, group: &Str) -> Result<(), Error> {
         let request = DeleteGroupsRequest {
             groups_names: vec![group.clone()],
         };
         let ask = || async {
-            let response = self.cluster.ask_coordinator(group, &request).await?;
+            let response = self.cluster.call_coordinator(group, &request).await?;
             for result in response.results {
                 let what = || format!("deleting group {group}");
                 match &result.error_message {
@@ -238,7 +238,7 @@ impl Admin {
     /// Deletes what a group has committed for these partitions (KIP-496).
     ///
     /// # Errors
-    /// [`Error::Refused`], those of `Cluster::ask`. A partition that the group still reads has an error of its own.
+    /// [`Error::Refused`], those of `Cluster::call`. A partition that the group still reads has an error of its own.
     pub async fn delete_offsets(
         &self,
         group: &Str,
@@ -255,7 +255,7 @@ impl Admin {
                 .collect(),
         };
         let ask = || async {
-            let response = self.cluster.ask_coordinator(group, &request).await?;
+            let response = self.cluster.call_coordinator(group, &request).await?;
             let what = || format!("deleting offsets of group {group}");
             Error::check_coordinator(what, response.error_code)?;
             let mut results = BTreeMap::new();
@@ -273,7 +273,7 @@ impl Admin {
     /// The offsets that a group has committed, by topic and partition. Empty for an unknown group.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn committed(&self, group: &Str) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Error> {
         self.committed_by(group, false).await
     }
@@ -296,7 +296,7 @@ impl Admin {
                 ..Default::default()
             };
             let ask = || async {
-                let response = self.cluster.ask_coordinator(group, &request).await?;
+                let response = self.cluster.call_coordinator(group, &request).await?;
                 let what = || format!("reading what group {group} committed");
                 Error::check_coordinator(what, response.error_code)?;
                 let mut committed = BTreeMap::new();
@@ -323,7 +323,7 @@ impl Admin {
     /// Commits offsets for a group that has no members.
     ///
     /// # Errors
-    /// [`Error::Refused`]: UNKNOWN_MEMBER_ID while the group has members; those of `Cluster::ask`.
+    /// [`Error::Refused`]: UNKNOWN_MEMBER_ID while the group has members; those of `Cluster::call`.
     pub async fn commit(&self, group: &Str, offsets: &BTreeMap<TopicPartition, i64>) -> Result<(), Error> {
         let committed = offsets.iter().map(|(topic_partition, offset)| {
             let committed = CommittedOffset {
@@ -369,7 +369,7 @@ impl Admin {
                 ..Default::default()
             };
             let ask = || async {
-                let response = self.cluster.ask_coordinator(group, &request).await?;
+                let response = self.cluster.call_coordinator(group, &request).await?;
                 for topic in response.topics {
                     for partition in topic.partitions {
                         let what = || {

@@ -96,9 +96,9 @@ impl Admin {
     /// Id, controller and brokers.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn describe_cluster(&self) -> Result<DescribeClusterResponse, Error> {
-        let response = self.cluster.ask_any(&DescribeClusterRequest::default()).await?;
+        let response = self.cluster.call_any(&DescribeClusterRequest::default()).await?;
         let what = || "describing the cluster".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         Ok(response)
@@ -108,11 +108,11 @@ impl Admin {
     /// quorum, as before Kafka 3.3, or that do not describe it.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn quorum(&self) -> Result<Option<QuorumPartitionData>, Error> {
         let what = || "asking for the metadata quorum".to_owned();
         let request = quorum_request();
-        let response = match self.cluster.ask_any(&request).await {
+        let response = match self.cluster.call_any(&request).await {
             Err(Error::Connection {
                 reason: ConnectionError::NotServed { .. },
                 ..
@@ -135,7 +135,7 @@ impl Admin {
     /// becomes a voter once it has caught up.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; `DUPLICATE_VOTER` if the node votes already.
+    /// Those of `Cluster::call`; `DUPLICATE_VOTER` if the node votes already.
     pub async fn add_voter(&self, node: i32) -> Result<(), Error> {
         let mut tries = 0;
         loop {
@@ -150,7 +150,7 @@ impl Admin {
                 voter_directory_id: member.map_or(Uuid::ZERO, |member| member.replica_directory_id),
                 ..AddRaftVoterRequest::default()
             };
-            let response = self.cluster.ask_any(&request).await?;
+            let response = self.cluster.call_any(&request).await?;
             if should_retry(&mut tries, response.error_code).await {
                 continue;
             }
@@ -167,7 +167,7 @@ impl Admin {
     /// this may take a moment.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; `VOTER_NOT_FOUND` if the node has no vote; `REQUEST_TIMED_OUT` if most other voters are down.
+    /// Those of `Cluster::call`; `VOTER_NOT_FOUND` if the node has no vote; `REQUEST_TIMED_OUT` if most other voters are down.
     pub async fn remove_voter(&self, node: i32) -> Result<(), Error> {
         self.remove_voter_of(None, node).await
     }
@@ -191,7 +191,7 @@ impl Admin {
         };
         let mut tries = 0;
         loop {
-            let response = self.cluster.ask_any(&request).await?;
+            let response = self.cluster.call_any(&request).await?;
             if should_retry(&mut tries, response.error_code).await {
                 continue;
             }
@@ -207,14 +207,14 @@ impl Admin {
     /// The replicas in each broker's log directories, by broker id.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; an error of a single directory is in its `error_code`.
+    /// Those of `Cluster::call`; an error of a single directory is in its `error_code`.
     pub async fn log_dirs(&self) -> Result<BTreeMap<i32, Vec<DescribeLogDirsResult>>, Error> {
         let metadata = self.cluster.refresh(Some(&[]), false).await?;
         let mut log_dirs = BTreeMap::new();
         for &broker in metadata.brokers.keys() {
             let response = self
                 .cluster
-                .ask(broker, &DescribeLogDirsRequest { topics: None })
+                .call(broker, &DescribeLogDirsRequest { topics: None })
                 .await?;
             let what = || format!("the log directories of broker {broker}");
             Error::check(what, response.error_code, None)?;
@@ -227,7 +227,7 @@ impl Admin {
     /// out.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn old_clients(&self) -> Result<BTreeMap<i32, OldClients>, Error> {
         let metadata = self.cluster.refresh(Some(&[]), false).await?;
         let request = DescribeClusterRequest {
@@ -236,7 +236,7 @@ impl Admin {
         };
         let mut old_clients = BTreeMap::new();
         for &broker in metadata.brokers.keys() {
-            let response = self.cluster.ask(broker, &request).await?;
+            let response = self.cluster.call(broker, &request).await?;
             let what = || format!("the old clients of broker {broker}");
             Error::check(what, response.error_code, response.error_message.as_ref())?;
             old_clients.extend(response.old_clients.map(|seen| (broker, seen)));
@@ -247,14 +247,14 @@ impl Admin {
     /// The APIs, versions and features of one of the brokers.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn api_versions(&self) -> Result<ApiVersionsResponse, Error> {
         let request = ApiVersionsRequest {
             client_software_name: "klamm".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
             ..Default::default()
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         Error::check(|| "asking for API versions".to_owned(), response.error_code, None)?;
         Ok(response)
     }

@@ -105,7 +105,7 @@ impl Admin {
     /// Filters out partitions that no longer exist. Groups keep offsets for deleted topics.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub fn still_there(
         &self,
         topic_partitions: BTreeSet<TopicPartition>,
@@ -152,7 +152,7 @@ impl Admin {
             for (leader, partitions) in by_leader {
                 let cluster = self.cluster.clone();
                 let request = list_offsets_request(partitions);
-                requests.spawn(async move { cluster.ask_within(leader, &request, time_limit).await });
+                requests.spawn(async move { cluster.call_within(leader, &request, time_limit).await });
             }
             let mut moved_topics = BTreeSet::new();
             while let Some(response) = requests.join_next().await {
@@ -185,7 +185,7 @@ impl Admin {
     /// Looks up offsets, each at the leader of its partition.
     ///
     /// # Errors
-    /// [`Error::NoTopic`], [`Error::NoPartition`], [`Error::Refused`], those of `Cluster::ask`.
+    /// [`Error::NoTopic`], [`Error::NoPartition`], [`Error::Refused`], those of `Cluster::call`.
     pub fn offsets<'a>(
         &'a self,
         requested: &'a BTreeMap<TopicPartition, TimeSpec>,
@@ -220,7 +220,7 @@ impl Admin {
                         isolation_level: i8::from(read_committed),
                         ..list_offsets_request(partitions)
                     };
-                    let response = self.cluster.ask(leader, &request).await?;
+                    let response = self.cluster.call(leader, &request).await?;
                     for topic in response.topics {
                         for partition in topic.partitions {
                             let key = (topic.name.clone(), partition.partition_index);

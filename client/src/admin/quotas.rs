@@ -16,7 +16,7 @@ impl Admin {
     pub async fn quotas(&self) -> Result<Vec<describe_client_quotas::EntryData>, Error> {
         let response = self
             .cluster
-            .ask_any(&DescribeClientQuotasRequest::default())
+            .call_any(&DescribeClientQuotasRequest::default())
             .await?;
         let what = || "listing quotas".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
@@ -32,7 +32,7 @@ impl Admin {
             entries: vec![EntryData { entity, ops }],
             validate_only: false,
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let what = || "changing quotas".to_owned();
         response
             .entries

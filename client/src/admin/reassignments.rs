@@ -27,7 +27,7 @@ impl Admin {
             timeout_ms: BEGIN_TIMEOUT_MS,
             topics: None,
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let what = || "listing moves of replicas".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         Ok(response.topics.into_iter().map(|topic| topic.name).collect())
@@ -48,18 +48,18 @@ impl Admin {
             ),
             timeout_ms: BEGIN_TIMEOUT_MS,
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         Error::check(|| "electing leaders".to_owned(), response.error_code, None)
     }
 
     /// Unregisters a broker that has stopped permanently.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; `BROKER_ID_NOT_REGISTERED` if the cluster does not know it.
+    /// Those of `Cluster::call`; `BROKER_ID_NOT_REGISTERED` if the cluster does not know it.
     pub async fn unregister_broker(&self, broker_id: i32) -> Result<(), Error> {
         let response = self
             .cluster
-            .ask_any(&UnregisterBrokerRequest { broker_id })
+            .call_any(&UnregisterBrokerRequest { broker_id })
             .await?;
         let what = || format!("removing broker {broker_id}");
         Error::check(what, response.error_code, response.error_message.as_ref())
@@ -85,7 +85,7 @@ impl Admin {
                 partitions: partitions.collect(),
             }],
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let what = || format!("moving replicas of topic {topic}");
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);

@@ -31,7 +31,7 @@ impl Admin {
         let request = DescribeUserScramCredentialsRequest {
             users: Some(Vec::new()),
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let what = || "listing users".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         Ok(response.results)
@@ -93,7 +93,7 @@ impl Admin {
     }
 
     async fn alter_user(&self, request: AlterUserScramCredentialsRequest) -> Result<(), Error> {
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let refused = |result: &&AlterUserScramCredentialsResult| !result.error_code.is_none();
         match response.results.iter().find(refused) {
             None => Ok(()),
@@ -118,7 +118,7 @@ impl Admin {
             principal_filter: None,
             host_filter: None,
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let what = || "listing ACLs".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         let mut acls = Vec::new();
@@ -158,7 +158,7 @@ impl Admin {
         let request = CreateAclsRequest {
             creations: creations.collect(),
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         for (acl, result) in acls.iter().zip(&response.results) {
             Error::check(
                 || acl.to_string(),
@@ -186,7 +186,7 @@ impl Admin {
         let request = DeleteAclsRequest {
             filters: filters.collect(),
         };
-        let response = self.cluster.ask_any(&request).await?;
+        let response = self.cluster.call_any(&request).await?;
         let mut deleted = 0;
         for (acl, result) in acls.iter().zip(&response.filter_results) {
             Error::check(

@@ -30,7 +30,7 @@ impl Admin {
         };
         let ask = || async {
             let coordinator = self.cluster.coordinator(group).await?;
-            let mut response = match self.cluster.ask(coordinator, &request).await {
+            let mut response = match self.cluster.call(coordinator, &request).await {
                 Err(Error::Connection {
                     reason: ConnectionError::NotServed { .. },
                     ..
@@ -80,7 +80,7 @@ impl Admin {
     /// out.
     ///
     /// # Errors
-    /// [`Error::Refused`]: GROUP_ID_NOT_FOUND; those of `Cluster::ask`.
+    /// [`Error::Refused`]: GROUP_ID_NOT_FOUND; those of `Cluster::call`.
     pub async fn share_positions(
         &self,
         group: &Str,
@@ -92,7 +92,7 @@ impl Admin {
             }],
         };
         let ask = || async {
-            let response = self.cluster.ask_coordinator(group, &request).await?;
+            let response = self.cluster.call_coordinator(group, &request).await?;
             let mut positions = BTreeMap::new();
             for describe_resource in response.groups {
                 let what = || format!("asking how far share group {group} is");
@@ -123,7 +123,7 @@ impl Admin {
     /// Sets the start offsets of a share group without members.
     ///
     /// # Errors
-    /// [`Error::Refused`]: NON_EMPTY_GROUP; those of `Cluster::ask`.
+    /// [`Error::Refused`]: NON_EMPTY_GROUP; those of `Cluster::call`.
     pub async fn begin_share_group(
         &self,
         group: &Str,
@@ -147,7 +147,7 @@ impl Admin {
                 .collect(),
         };
         let ask = || async {
-            let response = self.cluster.ask_coordinator(group, &request).await?;
+            let response = self.cluster.call_coordinator(group, &request).await?;
             let what = || format!("moving share group {group}");
             Error::check(what, response.error_code, response.error_message.as_ref())?;
             for topic in response.responses {
@@ -163,7 +163,7 @@ impl Admin {
     /// Makes a share group without members forget its progress in a topic.
     ///
     /// # Errors
-    /// [`Error::Refused`]: NON_EMPTY_GROUP; those of `Cluster::ask`.
+    /// [`Error::Refused`]: NON_EMPTY_GROUP; those of `Cluster::call`.
     pub async fn delete_share_offsets(&self, group: &Str, topic: &Str) -> Result<(), Error> {
         let request = DeleteShareGroupOffsetsRequest {
             group_id: group.clone(),
@@ -172,7 +172,7 @@ impl Admin {
             }],
         };
         let send = || async {
-            let response = self.cluster.ask_coordinator(group, &request).await?;
+            let response = self.cluster.call_coordinator(group, &request).await?;
             let what = || format!("deleting offsets of share group {group}");
             Error::check(what, response.error_code, response.error_message.as_ref())?;
             let mut topics = response.responses.iter();

@@ -262,7 +262,7 @@ async fn describe_queues(
             resources: resources.collect(),
             ..Default::default()
         };
-        let Ok(Ok(response)) = timeout_at(deadline, cluster.ask(leader, &request)).await else {
+        let Ok(Ok(response)) = timeout_at(deadline, cluster.call(leader, &request)).await else {
             return queues;
         };
         for result in response

@@ -21,7 +21,7 @@ impl Admin {
         };
         let ask = || async {
             let coordinator = self.cluster.coordinator(group).await?;
-            let mut response = match self.cluster.ask(coordinator, &request).await {
+            let mut response = match self.cluster.call(coordinator, &request).await {
                 Err(Error::Connection {
                     reason: ConnectionError::NotServed { .. },
                     ..

@@ -41,7 +41,7 @@ impl Admin {
     /// All topics by name.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn topics(&self) -> Result<BTreeMap<Str, Arc<TopicMetadata>>, Error> {
         Ok(self.cluster.refresh(None, false).await?.topics.clone())
     }
@@ -49,7 +49,7 @@ impl Admin {
     /// One topic.
     ///
     /// # Errors
-    /// [`Error::NoTopic`], those of `Cluster::ask`.
+    /// [`Error::NoTopic`], those of `Cluster::call`.
     pub async fn topic(&self, name: &Str) -> Result<TopicMetadata, Error> {
         let ask = || async {
             let metadata = self
@@ -64,7 +64,7 @@ impl Admin {
     /// Creates topics. With `only_validate`, only checks whether they could be created.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; the inner results have the error of each topic.
+    /// Those of `Cluster::call`; the inner results have the error of each topic.
     pub fn create_topics<'a>(
         &'a self,
         topics: &'a [NewTopic],
@@ -76,7 +76,7 @@ impl Admin {
                 timeout_ms: CHANGE_TIMEOUT_MS,
                 validate_only: only_validate,
             };
-            let response = self.cluster.ask_any(&request).await?;
+            let response = self.cluster.call_any(&request).await?;
             let results = response.topics.into_iter().map(|topic| {
                 let what = || format!("creating topic {}", topic.name);
                 let result = Error::check(what, topic.error_code, topic.error_message.as_ref());
@@ -90,7 +90,7 @@ impl Admin {
     /// there are fewer. Brokers that are down count, where the cluster names them and takes replicas for them.
     ///
     /// # Errors
-    /// [`Error::Refused`], those of `Cluster::ask`.
+    /// [`Error::Refused`], those of `Cluster::call`.
     pub fn create_replicated(&self, mut topic: NewTopic) -> CallFuture<'_, ()> {
         Box::pin(async move {
             let (mut copies, fewest) = match topic.replication_factor {
@@ -102,7 +102,7 @@ impl Admin {
                         ..Default::default()
                     };
                     // Kafka before 4.0 cannot list fenced brokers.
-                    let all = self.cluster.ask_any(&request).await;
+                    let all = self.cluster.call_any(&request).await;
                     let all = all.map_or(0, |response| response.brokers.len());
                     let copies = |brokers: usize| i16::try_from(brokers.clamp(1, 3)).unwrap_or(1);
                     (copies(all.max(running)), copies(running))
@@ -130,7 +130,7 @@ impl Admin {
     /// Deletes topics and their records.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`; the inner results have [`Error::NoTopic`] or another error of each topic.
+    /// Those of `Cluster::call`; the inner results have [`Error::NoTopic`] or another error of each topic.
     pub fn delete_topics<'a>(&'a self, names: &'a [Str]) -> CallFuture<'a, Vec<(Str, Result<(), Error>)>> {
         Box::pin(async move {
             let request = DeleteTopicsRequest {
@@ -138,7 +138,7 @@ impl Admin {
                 timeout_ms: CHANGE_TIMEOUT_MS,
                 ..Default::default()
             };
-            let response = self.cluster.ask_any(&request).await?;
+            let response = self.cluster.call_any(&request).await?;
             let results = response.responses.into_iter().map(|topic| {
                 let name = topic.name.unwrap_or_default();
                 let result = match topic.error_code {
@@ -158,7 +158,7 @@ impl Admin {
     /// Raises a topic's number of partitions to `count`.
     ///
     /// # Errors
-    /// [`Error::Refused`], for instance if that is not an increase; those of `Cluster::ask`.
+    /// [`Error::Refused`], for instance if that is not an increase; those of `Cluster::call`.
     pub fn create_partitions<'a>(&'a self, name: &'a Str, count: i32) -> CallFuture<'a, ()> {
         Box::pin(async move {
             let topic = CreatePartitionsTopic {
@@ -171,7 +171,7 @@ impl Admin {
                 timeout_ms: CHANGE_TIMEOUT_MS,
                 validate_only: false,
             };
-            let response = self.cluster.ask_any(&request).await?;
+            let response = self.cluster.call_any(&request).await?;
             for result in response.results {
                 let what = || format!("changing the partitions of topic {name}");
                 Error::check(what, result.error_code, result.error_message.as_ref())?;
@@ -183,7 +183,7 @@ impl Admin {
     /// Deletes the records of a partition before an offset, -1 for all of them. Returns the first remaining offset.
     ///
     /// # Errors
-    /// [`Error::Refused`] with OFFSET_OUT_OF_RANGE if `before` is beyond the end; those of `Cluster::ask`.
+    /// [`Error::Refused`] with OFFSET_OUT_OF_RANGE if `before` is beyond the end; those of `Cluster::call`.
     pub async fn delete_records(&self, topic: &Str, partition: i32, before: i64) -> Result<i64, Error> {
         let offset = DeleteRecordsPartition {
             partition_index: partition,
@@ -199,7 +199,7 @@ impl Admin {
         };
         let ask = || async {
             let leader = self.cluster.leader(topic, partition).await?;
-            let response = self.cluster.ask(leader, &request).await?;
+            let response = self.cluster.call(leader, &request).await?;
             let results = response.topics.into_iter().flat_map(|topic| topic.partitions);
             let mut first = before;
             for result in results {

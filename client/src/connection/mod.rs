@@ -243,7 +243,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`ConnectionError`] except `Connect` and `HandshakeStep`.
-    pub async fn call<C: Call>(&self, request: &C, within: Duration) -> Result<C::Answer, ConnectionError> {
+    pub async fn call<C: Call>(&self, request: &C, within: Duration) -> Result<C::Response, ConnectionError> {
         let Ok(_permit) = self.shared.in_flight.acquire().await else {
             return Err(ConnectionError::Closed);
         };
@@ -257,7 +257,7 @@ impl Connection {
         &self,
         requests: &[C],
         within: Duration,
-    ) -> Result<Vec<C::Answer>, ConnectionError> {
+    ) -> Result<Vec<C::Response>, ConnectionError> {
         assert!(
             requests.len() <= IN_FLIGHT_MAX,
             "all requests can be open at once"
@@ -372,8 +372,8 @@ pub async fn exchange_versions<T>(
     machine: &mut ConnectionStateMachine<T>,
     responses: &mut ResponseReader,
 ) -> Result<(), ConnectionError> {
-    let mut step = HandshakeStep::Ask(machine.greet()?);
-    while let HandshakeStep::Ask(request) = step {
+    let mut step = HandshakeStep::Request(machine.greet()?);
+    while let HandshakeStep::Request(request) = step {
         for part in &request {
             stream.write_all(part).await.map_err(socket)?;
         }
@@ -433,7 +433,7 @@ fn dispatch_responses(
     responses: &mut ResponseReader,
 ) -> Result<(), ConnectionError> {
     while let Some(frame) = responses.next_frame()? {
-        let waiting = shared.lock().machine.answered(&frame)?;
+        let waiting = shared.lock().machine.on_response(&frame)?;
         // The caller may have stopped waiting.
         let _ = waiting.send(Ok(frame));
     }

@@ -59,7 +59,7 @@ struct InFlightRequest<T> {
 #[derive(Debug)]
 pub enum HandshakeStep {
     /// Send this, and pass its response to [`ConnectionStateMachine::greeted`].
-    Ask(Vec<Bytes>),
+    Request(Vec<Bytes>),
     /// The handshake is done.
     Done,
 }
@@ -151,7 +151,7 @@ impl<T> ConnectionStateMachine<T> {
             });
         }
         self.handshake_version = next;
-        Ok(HandshakeStep::Ask(self.greet()?))
+        Ok(HandshakeStep::Request(self.greet()?))
     }
 
     /// The versions that the broker serves.
@@ -180,7 +180,7 @@ impl<T> ConnectionStateMachine<T> {
     ///
     /// # Errors
     /// [`ConnectionError::Correlation`] if no request matches: the connection is useless then.
-    pub fn answered(&mut self, response: &Bytes) -> Result<T, ConnectionError> {
+    pub fn on_response(&mut self, response: &Bytes) -> Result<T, ConnectionError> {
         let got = Decoder::new(response.clone()).i32()?;
         let waiting = self.waiting.pop_front().ok_or(ConnectionError::Unasked { got })?;
         let expected = waiting.correlation_id;
@@ -208,10 +208,10 @@ impl<T> ConnectionStateMachine<T> {
 ///
 /// # Errors
 /// [`ConnectionError::Decode`].
-pub fn decode<C: Call>(response: Bytes, version: i16) -> Result<C::Answer, ConnectionError> {
+pub fn decode<C: Call>(response: Bytes, version: i16) -> Result<C::Response, ConnectionError> {
     let mut input = Decoder::new(response);
-    frame::decode_response_header::<C::Answer>(&mut input, C::KEY, version)?;
-    Ok(C::Answer::decode(&mut input, version)?)
+    frame::decode_response_header::<C::Response>(&mut input, C::KEY, version)?;
+    Ok(C::Response::decode(&mut input, version)?)
 }
 
 /// A broker's response to ApiVersions.
@@ -301,7 +301,7 @@ mod tests {
         let mut machine: ConnectionStateMachine<()> = ConnectionStateMachine::new("t".into());
         machine.greet().unwrap();
         let refusal = api_versions_response(ErrorCode::UNSUPPORTED_VERSION, 0, 0, &[(18, 0, 2)]);
-        let Ok(HandshakeStep::Ask(frame)) = machine.greeted(refusal) else {
+        let Ok(HandshakeStep::Request(frame)) = machine.greeted(refusal) else {
             panic!("it asks again")
         };
         assert_eq!(frame.concat()[4..8], [0, 18, 0, 2]);
@@ -315,7 +315,7 @@ mod tests {
         let mut machine: ConnectionStateMachine<()> = ConnectionStateMachine::new("t".into());
         machine.greet().unwrap();
         let refusal = api_versions_response(ErrorCode::UNSUPPORTED_VERSION, 0, 0, &[]);
-        assert!(matches!(machine.greeted(refusal), Ok(HandshakeStep::Ask(_))));
+        assert!(matches!(machine.greeted(refusal), Ok(HandshakeStep::Request(_))));
         let refusal = api_versions_response(ErrorCode::UNSUPPORTED_VERSION, 0, 1, &[]);
         assert!(matches!(
             machine.greeted(refusal),
@@ -334,14 +334,14 @@ mod tests {
             let (version, _) = machine.request(&ListGroupsRequest::default(), caller).unwrap();
             assert_eq!(version, 5);
         }
-        assert_eq!(machine.answered(&response(1)).unwrap(), 7);
-        assert_eq!(machine.answered(&response(2)).unwrap(), 8);
+        assert_eq!(machine.on_response(&response(1)).unwrap(), 7);
+        assert_eq!(machine.on_response(&response(2)).unwrap(), 8);
         assert!(matches!(
-            machine.answered(&response(9)),
+            machine.on_response(&response(9)),
             Err(ConnectionError::Correlation { expected: 3, got: 9 })
         ));
         assert!(matches!(
-            machine.answered(&response(4)),
+            machine.on_response(&response(4)),
             Err(ConnectionError::Unasked { got: 4 })
         ));
     }

@@ -94,7 +94,7 @@ impl FetchBudget {
             let fitting = (bytes / (1 + expansion)).min(decoded_bytes_max / expansion) / 8 * 7;
             let fitting = i32::try_from(fitting.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX);
             request.max_bytes = request.max_bytes.min(fitting);
-            let mut result = cluster.ask(broker, &request).await;
+            let mut result = cluster.call(broker, &request).await;
             let memory = match &mut result {
                 Ok(response) => ResponseMemory {
                     record_bytes,

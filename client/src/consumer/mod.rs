@@ -97,7 +97,7 @@ struct PartitionPosition {
     /// stable offset; -1 before the first.
     readable_end: i64,
     /// When the Fetch that returned `readable_end` was sent.
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
     fetching: bool,
     /// See [`Consumer::hold`].
     held: bool,
@@ -127,7 +127,7 @@ impl PartitionPosition {
                 StartPosition::Time(spec) => Err(spec),
             },
             readable_end: -1,
-            asked_at: None,
+            requested_at: None,
             fetching: false,
             held: false,
             last_records_at: None,
@@ -306,10 +306,10 @@ impl Consumer {
 
     /// When the consumer sent the Fetch that [`Consumer::lag`] is based on. The lag counts everything that was readable
     /// by then.
-    pub fn asked_at(&self, topic_partition: &TopicPartition) -> Option<std::time::Instant> {
+    pub fn requested_at(&self, topic_partition: &TopicPartition) -> Option<std::time::Instant> {
         self.positions
             .get(topic_partition)?
-            .asked_at
+            .requested_at
             .map(Instant::into_std)
     }
 
@@ -448,7 +448,7 @@ impl Consumer {
     /// Commits the offsets that follow the returned records.
     ///
     /// # Errors
-    /// [`Error::Refused`], for instance if the group has removed this member; those of `Cluster::ask`.
+    /// [`Error::Refused`], for instance if the group has removed this member; those of `Cluster::call`.
     pub fn commit(&mut self) -> CallFuture<'_, ()> {
         Box::pin(async move {
             if self.group.is_none() {
@@ -514,7 +514,7 @@ impl Consumer {
     /// Commits if auto-commit is on, and leaves the group.
     ///
     /// # Errors
-    /// Those of the commit and of `Cluster::ask`.
+    /// Those of the commit and of `Cluster::call`.
     pub fn close(mut self) -> CallFuture<'static, ()> {
         Box::pin(async move {
             if let Some(joining) = self.joining.take() {
@@ -830,7 +830,7 @@ impl Consumer {
                     position.last_records_at = Some(Instant::now());
                 }
                 position.next = Ok(next_offset.unwrap_or(fetch_offsets));
-                position.asked_at = Some(fetch.sent);
+                position.requested_at = Some(fetch.sent);
                 position.readable_end = if self.options.read_committed {
                     data.last_stable_offset
                 } else {

@@ -34,7 +34,11 @@ impl GroupProtocol for ConsumerProtocol {
         in_version(&subscription, 1)
     }
 
-    async fn deal(&self, cluster: &Cluster, members: Vec<JoinedMember>) -> Result<Vec<(Str, Bytes)>, Error> {
+    async fn assign(
+        &self,
+        cluster: &Cluster,
+        members: Vec<JoinedMember>,
+    ) -> Result<Vec<(Str, Bytes)>, Error> {
         self.assign_with(&Self::PROTOCOL, cluster, members).await
     }
 

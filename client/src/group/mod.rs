@@ -43,20 +43,20 @@ pub trait GroupProtocol: Send + Sync + 'static {
     fn introduction(&self) -> Bytes;
 
     /// Runs the assignor on the group leader. Returns each member's encoded assignment, by member id.
-    fn deal(
+    fn assign(
         &self,
         cluster: &Cluster,
         members: Vec<JoinedMember>,
     ) -> impl Future<Output = Result<Vec<(Str, Bytes)>, Error>> + Send;
 
-    /// Like [`GroupProtocol::deal`], with the name of the assignor that the group has chosen.
+    /// Like [`GroupProtocol::assign`], with the name of the assignor that the group has chosen.
     fn assign_with(
         &self,
         _protocol: &str,
         cluster: &Cluster,
         members: Vec<JoinedMember>,
     ) -> impl Future<Output = Result<Vec<(Str, Bytes)>, Error>> + Send {
-        self.deal(cluster, members)
+        self.assign(cluster, members)
     }
 
     /// Decodes an assignment from the group leader; `None` if it is malformed.
@@ -257,7 +257,7 @@ impl<R: GroupProtocol> Membership<R> {
         self.member = response.member_id.detached();
         self.generation = response.generation_id;
         let assignments = if response.leader == response.member_id && !response.skip_assignment {
-            self.deal(&response).await?
+            self.assign(&response).await?
         } else {
             Vec::new()
         };
@@ -273,7 +273,7 @@ impl<R: GroupProtocol> Membership<R> {
         let coordinator = self.cluster.coordinator(&self.options.group).await?;
         let response = self
             .cluster
-            .ask_within(coordinator, &request, self.join_timeout())
+            .call_within(coordinator, &request, self.join_timeout())
             .await?;
         match response.error_code {
             ErrorCode::NONE => {}
@@ -307,7 +307,7 @@ impl<R: GroupProtocol> Membership<R> {
         };
         let coordinator = self.cluster.coordinator(&self.options.group).await?;
         self.cluster
-            .ask_within(coordinator, &request, self.join_timeout())
+            .call_within(coordinator, &request, self.join_timeout())
             .await
     }
 
@@ -318,7 +318,7 @@ impl<R: GroupProtocol> Membership<R> {
     }
 
     /// Runs the assignor, as the group leader.
-    async fn deal(&self, response: &JoinGroupResponse) -> Result<Vec<SyncGroupRequestAssignment>, Error> {
+    async fn assign(&self, response: &JoinGroupResponse) -> Result<Vec<SyncGroupRequestAssignment>, Error> {
         let members = response.members.iter().map(|member| JoinedMember {
             member: member.member_id.clone(),
             instance: member.group_instance_id.clone(),
@@ -384,7 +384,7 @@ impl<R: GroupProtocol> Membership<R> {
         let ask = || async {
             let response = self
                 .cluster
-                .ask_coordinator(&self.options.group, &request)
+                .call_coordinator(&self.options.group, &request)
                 .await?;
             let mut refused = Vec::new();
             for topic in response.topics {
@@ -408,7 +408,7 @@ impl<R: GroupProtocol> Membership<R> {
     /// may return.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn leave(&mut self) -> Result<(), Error> {
         self.stop_heartbeats();
         let member = std::mem::take(&mut self.member);
@@ -430,7 +430,7 @@ impl<R: GroupProtocol> Membership<R> {
         };
         let response = self
             .cluster
-            .ask_coordinator(&self.options.group, &request)
+            .call_coordinator(&self.options.group, &request)
             .await?;
         Error::check(
             || format!("leaving group {}", self.options.group),
@@ -442,7 +442,7 @@ impl<R: GroupProtocol> Membership<R> {
     /// Leaves the group, also as a static member. During its first join, only the instance id identifies the member.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub async fn leave_for_good(mut self) -> Result<(), Error> {
         self.stop_heartbeats();
         self.remove(self.member.clone()).await
@@ -540,14 +540,14 @@ async fn heartbeat(
 ) -> Option<ErrorCode> {
     let within = session_timeout.min(cluster.options().request_timeout);
     if let Some(coordinator) = *cached_coordinator
-        && let Ok(response) = cluster.ask_within(coordinator, request, within).await
+        && let Ok(response) = cluster.call_within(coordinator, request, within).await
         && !response.error_code.retriable()
     {
         return Some(response.error_code);
     }
     *cached_coordinator = None;
     let coordinator = cluster.coordinator(&request.group_id).await.ok()?;
-    let response = cluster.ask_within(coordinator, request, within).await.ok()?;
+    let response = cluster.call_within(coordinator, request, within).await.ok()?;
     *cached_coordinator = Some(coordinator);
     Some(response.error_code)
 }

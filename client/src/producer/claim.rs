@@ -41,7 +41,7 @@ impl WriterClaim {
     /// claim takes effect with its first write, so write something before relying on what you read.
     ///
     /// # Errors
-    /// Those of `Cluster::ask`.
+    /// Those of `Cluster::call`.
     pub fn make<'a>(
         cluster: &'a Cluster,
         topic: Str,
@@ -55,7 +55,7 @@ impl WriterClaim {
                     key_type: TRANSACTION,
                     ..Default::default()
                 };
-                let found = cluster.ask_any(&request).await?;
+                let found = cluster.call_any(&request).await?;
                 let what = || format!("the coordinator of {transactional_id}");
                 Error::check(what, found.error_code, found.error_message.as_ref())?;
                 if !cluster.metadata().brokers.contains_key(&found.node_id) {
@@ -66,7 +66,7 @@ impl WriterClaim {
                     transaction_timeout_ms: TRANSACTION_TIMEOUT_MS,
                     ..Default::default()
                 };
-                let response = cluster.ask(found.node_id, &request).await?;
+                let response = cluster.call(found.node_id, &request).await?;
                 Error::check_coordinator(|| format!("claiming {transactional_id}"), response.error_code)?;
                 Ok(ProducerIdAndEpoch {
                     id: response.producer_id,
@@ -114,7 +114,7 @@ impl WriterClaim {
                         ..Default::default()
                     }],
                 };
-                let response = self.cluster.ask(leader, &request).await?;
+                let response = self.cluster.call(leader, &request).await?;
                 let responses = response
                     .responses
                     .iter()

@@ -258,7 +258,7 @@ async fn identity(cluster: &Cluster) -> Result<ProducerIdAndEpoch, Error> {
         transaction_timeout_ms: i32::MAX,
         ..Default::default()
     };
-    let response = cluster.ask_any(&request).await?;
+    let response = cluster.call_any(&request).await?;
     Error::check(
         || "asking for a producer id".to_owned(),
         response.error_code,
@@ -299,7 +299,7 @@ async fn produce(
             topic_data: topic_data(batches),
         });
     }
-    match cluster.ask_pipelined(leader, &requests).await {
+    match cluster.call_pipelined(leader, &requests).await {
         Ok(responses) => {
             for (batches, response) in pipeline.into_iter().zip(responses) {
                 outcomes.extend(outcomes_in(response, batches));

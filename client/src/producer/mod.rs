@@ -173,7 +173,7 @@ impl Producer {
     /// Queues a record, after waiting for buffer space. The returned delivery need not be awaited.
     ///
     /// # Errors
-    /// [`Error::RecordTooLarge`], [`Error::NoTopic`], [`Error::NoPartition`], and those of `Cluster::ask` for the
+    /// [`Error::RecordTooLarge`], [`Error::NoTopic`], [`Error::NoPartition`], and those of `Cluster::call` for the
     /// topic.
     pub async fn send(&self, mut record: ProducerRecord) -> Result<Delivery, Error> {
         let size = self.checked_size(record.size_bytes(), self.record_bytes_max)?;

@@ -240,17 +240,17 @@ fn is_full(broker: &Broker) -> bool {
     let present = broker.directory_ids.iter().take(broker.log_paths.len().max(1));
     let mut working = present.filter(|id| !broker.lost_directory_ids.contains(id));
     // The first test requires a full directory, so that a broker without any working one does not count as full.
-    !broker.has_room(None) && working.all(|id| !broker.has_room(Some(*id)))
+    !broker.has_capacity(None) && working.all(|id| !broker.has_capacity(Some(*id)))
 }
 
 /// Takes the full brokers out of a new partition's ISR, if any other remains, and makes the first remaining one the
 /// leader. A full broker may not even be able to store the metadata that names the partition, so it would neither serve
 /// it nor resign.
 pub(super) fn without_full_brokers(image: &MetadataImage, mut partition: PartitionState) -> PartitionState {
-    let has_room = |id: &BrokerId| image.broker(*id).is_some_and(|broker| !is_full(broker));
-    if let Some(leader) = partition.isr.iter().copied().find(has_room) {
+    let has_capacity = |id: &BrokerId| image.broker(*id).is_some_and(|broker| !is_full(broker));
+    if let Some(leader) = partition.isr.iter().copied().find(has_capacity) {
         partition.leader = leader;
-        partition.isr.retain(has_room);
+        partition.isr.retain(has_capacity);
     }
     partition
 }

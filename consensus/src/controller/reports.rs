@@ -19,8 +19,8 @@ impl DecisionBuilder<'_> {
             return;
         }
         let waiting = self.sessions.backlog.reports.entry(broker).or_default();
-        let room = REPORTS_MAX.min(WAITING_REPORTS_MAX - waiting.len());
-        waiting.extend(reports.into_iter().take(room));
+        let capacity_left = REPORTS_MAX.min(WAITING_REPORTS_MAX - waiting.len());
+        waiting.extend(reports.into_iter().take(capacity_left));
         self.begin_sweep(Sweep::Reports(broker));
     }
 

@@ -233,6 +233,6 @@ fn may_return(
             && !sessions.has_missing_start(key, *id)
             && image
                 .broker(*id)
-                .is_some_and(|broker| broker.is_active() && broker.has_room(partition.directory_of(*id)))
+                .is_some_and(|broker| broker.is_active() && broker.has_capacity(partition.directory_of(*id)))
     })
 }

@@ -388,7 +388,7 @@ impl NodeOpener<'_> {
         node.write();
         while !node.jobs.is_empty() {
             self.run(std::mem::take(&mut node.jobs), |done, jobs| {
-                node.on_lane_done(done);
+                node.on_io_done(done);
                 jobs.append(&mut node.jobs);
             })?;
         }

@@ -55,14 +55,14 @@ fn run_jobs(fs: &MemoryFs, node: &mut MetadataNode) -> MetadataOutput {
     let mut outputs = MetadataOutput::default();
     loop {
         let output = node.drain();
-        outputs.answers.extend(output.answers);
+        outputs.responses.extend(output.responses);
         outputs.published.extend(output.published);
         outputs.failure = outputs.failure.or(output.failure);
         if output.jobs.is_empty() {
             return outputs;
         }
         for done in io_queue::run(&fs.shared(), output.jobs) {
-            node.on_lane_done(done);
+            node.on_io_done(done);
         }
     }
 }
@@ -88,7 +88,7 @@ fn with_topic(fs: &MemoryFs) -> MetadataNode {
     let mut node = open(fs, 1).expect("nothing is wrong");
     node.request(1, register(1, -1), 0);
     node.request(2, create("t"), 0);
-    assert_eq!(run_jobs(fs, &mut node).answers.len(), 2);
+    assert_eq!(run_jobs(fs, &mut node).responses.len(), 2);
     node
 }
 
@@ -268,17 +268,17 @@ fn a_full_disk_delays_responses_until_there_is_space() {
     fs.set_capacity(0);
     for (token, name) in [(3, "u"), (4, "v")] {
         node.request(token, create(name), 0);
-        assert!(run_jobs(&fs, &mut node).answers.is_empty());
+        assert!(run_jobs(&fs, &mut node).responses.is_empty());
     }
     node.tick();
     let outputs = run_jobs(&fs, &mut node);
-    assert!(outputs.answers.is_empty() && outputs.failure.is_none());
+    assert!(outputs.responses.is_empty() && outputs.failure.is_none());
     fs.set_capacity(u64::MAX);
     node.tick();
     let outputs = run_jobs(&fs, &mut node);
     assert_eq!(
         outputs
-            .answers
+            .responses
             .iter()
             .map(|(token, _)| *token)
             .collect::<Vec<_>>(),
@@ -286,7 +286,7 @@ fn a_full_disk_delays_responses_until_there_is_space() {
     );
     assert_eq!(names(node.image()), ["t", "u", "v"]);
     node.request(5, create("w"), 0);
-    assert_eq!(run_jobs(&fs, &mut node).answers.len(), 1);
+    assert_eq!(run_jobs(&fs, &mut node).responses.len(), 1);
     let node = open(&fs.power_cut(1), 2).expect("everything is in order again");
     assert_eq!(names(node.image()), ["t", "u", "v", "w"]);
 }
@@ -308,10 +308,10 @@ fn a_failing_disk_ends_the_node_and_fails_all_waiting_requests() {
             .iter()
             .all(|(_, r)| matches!(r, ControllerResponse::Refused(ApiError { code, .. }) if code.0 == -1))
     };
-    assert!(outputs.answers.len() == 1 && failed(&outputs.answers));
+    assert!(outputs.responses.len() == 1 && failed(&outputs.responses));
     node.request(4, create("v"), 0);
     let outputs = run_jobs(&fs, &mut node);
-    assert!(outputs.answers.len() == 1 && failed(&outputs.answers) && outputs.failure.is_none());
+    assert!(outputs.responses.len() == 1 && failed(&outputs.responses) && outputs.failure.is_none());
 }
 
 #[test]
@@ -465,7 +465,7 @@ fn files_that_are_removed_under_the_node_are_written_again() {
             }
             assert!(node.restore.is_none(), "{suffix}");
             node.request(3, create(topic), 0);
-            assert_eq!(run_jobs(&fs, &mut node).answers.len(), 1, "{suffix}");
+            assert_eq!(run_jobs(&fs, &mut node).responses.len(), 1, "{suffix}");
         }
         let node = open(&fs.power_cut(1), 2).unwrap_or_else(|error| panic!("{suffix}: {error}"));
         assert_eq!(names(node.image()), ["t", "u", "v"], "{suffix}");

@@ -37,7 +37,7 @@ impl MetadataStateMachine {
     }
 
     /// Handles a chunk of the snapshot that this node is fetching.
-    pub(crate) fn take_piece(&mut self, chunk: &SnapshotChunk) {
+    pub(crate) fn add_snapshot_chunk(&mut self, chunk: &SnapshotChunk) {
         if self.on_disputed_chunk(chunk) {
             return;
         }
@@ -58,7 +58,7 @@ impl MetadataStateMachine {
     }
 
     /// Returns a chunk of the newest image, or of the one that the requesting node has begun to fetch.
-    pub(crate) fn give_piece(&mut self, requester: u64, request: SnapshotChunkRequest) -> SnapshotChunk {
+    pub(crate) fn snapshot_chunk(&mut self, requester: u64, request: SnapshotChunkRequest) -> SnapshotChunk {
         self.quorum.on_snapshot_progress(requester);
         self.offers
             .chunk(request, (self.applied.image(), self.applied.at()))
@@ -68,7 +68,7 @@ impl MetadataStateMachine {
     pub(crate) fn entries_after(&mut self, requester: (BrokerId, Uuid), after: u64) -> LogFetchResponse {
         let (leader, term) = self.quorum.leader();
         let content = if !self.quorum.is_leader() {
-            LogContent::AskLeader
+            LogContent::NotLeader
         } else if let Some(entries) = self.quorum.committed_after(after, FOLLOW_BYTES) {
             let follower = self.followers.entry(requester).or_default();
             follower.index = after;

@@ -50,7 +50,7 @@ struct WaitingChange {
 /// How far the recall of a lease has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recall {
-    Wanted,
+    Requested,
     /// A heartbeat has been denied the lease. An earlier return does not count, as a renewal may have followed it.
     Announced,
     Returned,
@@ -79,7 +79,7 @@ impl Handovers {
     /// Returns whether a heartbeat may renew the lease: it is not recalled, and the broker knows of every partition
     /// that it has lost. Denying the lease tells the broker of a recall, so that counts as announced from now on.
     pub(super) fn on_heartbeat(&mut self, broker: BrokerId, metadata_index: u64) -> bool {
-        self.advance_recall(broker, Recall::Wanted, Recall::Announced);
+        self.advance_recall(broker, Recall::Requested, Recall::Announced);
         let needed_index = self.replaced_at.get(&broker).unwrap_or(&self.first_index);
         metadata_index >= *needed_index && !self.recalls.contains_key(&broker)
     }
@@ -113,7 +113,7 @@ impl Handovers {
     /// Recalls the leases of `leaders`, and keeps the change until they are back.
     pub(super) fn defer(&mut self, change: PlannedChange, leaders: BTreeSet<BrokerId>, deadline_tick: u64) {
         for leader in &leaders {
-            self.recalls.entry(*leader).or_insert(Recall::Wanted);
+            self.recalls.entry(*leader).or_insert(Recall::Requested);
         }
         self.waiting.push(WaitingChange {
             change,
@@ -218,7 +218,7 @@ mod tests {
     fn a_lease_counts_as_returned_only_after_its_recall_and_is_renewed_once_the_change_has_expired() {
         let mut handovers = Handovers::new(0);
         handovers.defer(PlannedChange::Balance(LEADER), [LEADER].into(), 100);
-        for expected in [Recall::Wanted, Recall::Returned] {
+        for expected in [Recall::Requested, Recall::Returned] {
             handovers.on_lease_returned(LEADER);
             handovers.expire(99, |_| false);
             assert!(handovers.recalls[&LEADER] == expected);

@@ -17,7 +17,7 @@ const REFUSAL_ADVICE: &str =
 
 /// The keys of all ports. A part that runs alone has no figures of a broker.
 fn statuses(figures: Option<&BrokerMetrics>) -> Vec<KeyStatus> {
-    let of_broker = figures.iter().flat_map(|figures| &figures.survey.keys);
+    let of_broker = figures.iter().flat_map(|figures| &figures.snapshot.keys);
     of_broker.cloned().chain(klamm_http::key_statuses()).collect()
 }
 
@@ -48,7 +48,7 @@ pub(super) fn report_problems(
             );
         }
     }
-    let reason = |refusals: &[String]| match figures.survey.lacks_names {
+    let reason = |refusals: &[String]| match figures.snapshot.lacks_names {
         true => "the log says why".to_owned(),
         false => refusals.join("; "),
     };

@@ -1,7 +1,7 @@
 //! The admin port: HTTP for operators, about the broker in this process.
 //!
 //! `/metrics` (`metrics`) is for Prometheus, `/health/live` and `/health/ready` are for the orchestrator and the load
-//! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) and `/health/cluster` (`cluster_health`) for
+//! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) and `/health/cluster` (`health/cluster`) for
 //! people, `/health/accounts` (`accounts`) for what the parts did with their records, `/history` (`history`, `traffic`) for charts. No request changes anything. `viewer` decides which callers see names.
 
 pub mod accounts;
@@ -195,7 +195,7 @@ impl Sources {
         if with_names {
             return (figures, self.parts.iter().flat_map(|list| list()).collect());
         }
-        figures.survey.forget_names();
+        figures.snapshot.forget_names();
         // Client ids, connectors and queries are often named after their topics.
         figures.clients.clear();
         (figures, Vec::new())
@@ -213,7 +213,7 @@ impl Sources {
     /// One scrape with the names of Kafka's exporters.
     async fn kafka_text(&self, head: &Parts) -> String {
         let (figures, config) = (self.scrape(head).await.0, self.observer.standing().0);
-        let snapshot = &figures.survey;
+        let snapshot = &figures.snapshot;
         let mut partitions = PartitionMetrics::default();
         if !snapshot.lacks_names && !snapshot.is_only_controller {
             partitions = PartitionMetrics::gather(snapshot, &config, self.others.cluster().await).await;
@@ -275,7 +275,7 @@ impl Sources {
         let mut figures = self.observer.figures().await;
         let image = self.observer.image();
         let ((), voters) = tokio::join!(self.others.complete(&mut figures, &image), self.voters.recent());
-        figures.survey.voters = voters;
+        figures.snapshot.voters = voters;
         figures
     }
 }
@@ -287,7 +287,7 @@ fn refuse(status: StatusCode, sentence: &str) -> Response {
 async fn get_metrics(State(sources): State<Sources>, head: Parts) -> Response {
     let (figures, work) = sources.scrape(&head).await;
     let mirrors = sources.mirror_status(false).await;
-    let accounts = sources.accounts(&mirrors, !figures.survey.lacks_names);
+    let accounts = sources.accounts(&mirrors, !figures.snapshot.lacks_names);
     let own = metrics::text(Some((figures, mirrors)), work, accounts);
     match origin::host(&head.uri, &head.headers).is_some_and(|host| host.ends_with(EXPORTER_PORT)) {
         true => text_response(own.trim_end_matches("# EOF\n").to_owned() + &sources.kafka_text(&head).await),
@@ -438,9 +438,9 @@ fn tell((figures, work): (BrokerMetrics, Vec<WorkStatus>)) -> (bool, Json<Value>
         .iter()
         .map(|problem| json!({ "name": problem.name, "problem": problem.what, "advice": problem.advice }))
         .collect();
-    let role = role(!figures.survey.is_only_controller);
+    let role = role(!figures.snapshot.is_only_controller);
     let mut health = json!({ "ready": is_ready, "role": role, "problems": problems });
-    if let Some(unchecked_ms) = figures.survey.backup.and_then(|backup| backup.unchecked_ms) {
+    if let Some(unchecked_ms) = figures.snapshot.backup.and_then(|backup| backup.unchecked_ms) {
         health["backup_unchecked_seconds"] = json!(unchecked_ms / 1000);
     }
     (is_ready, Json(health))

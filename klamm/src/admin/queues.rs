@@ -1,4 +1,4 @@
-//! The metrics and problems of share groups as queues. A group's coordinator reports them, like its lag (`remote_lag`).
+//! The metrics and problems of share groups as queues. A group's coordinator reports them, like its lag (`lag/remote`).
 
 use std::fmt;
 

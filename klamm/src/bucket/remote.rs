@@ -121,10 +121,10 @@ impl RemoteBucket {
 fn tier_error(failure: StoreError) -> TierError {
     let message = failure.to_string();
     match failure {
-        StoreError::Answered {
+        StoreError::Status {
             status: 429 | 503, ..
         } => TierError::Throttled(message),
-        StoreError::Answered { status: 416, .. } => TierError::BeyondEnd(message),
+        StoreError::Status { status: 416, .. } => TierError::BeyondEnd(message),
         _ => TierError::Other(message),
     }
 }

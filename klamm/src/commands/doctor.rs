@@ -116,8 +116,8 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
     show(&who, &findings.0, &state.0, arguments.output.format())?;
     match findings.0.len() {
         0 => Ok(()),
-        1 => Err(Failure::Said("one problem".to_owned())),
-        count => Err(Failure::Said(format!("{count} problems"))),
+        1 => Err(Failure::Message("one problem".to_owned())),
+        count => Err(Failure::Message(format!("{count} problems"))),
     }
 }
 

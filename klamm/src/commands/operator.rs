@@ -36,13 +36,13 @@ pub struct Operator {
 /// # Errors
 /// The reason why it cannot start.
 pub async fn run(arguments: Operator) -> Result<(), Failure> {
-    drop(start_logging(arguments.log_format).map_err(Failure::Said)?);
+    drop(start_logging(arguments.log_format).map_err(Failure::Message)?);
     let mut signals = StopSignals::listen()?;
     if let Some(file) = &arguments.only_await {
         return tokio::select! {
             () = klamm_operator::await_file(file) => Ok(()),
             // Exiting with success would let the broker start without its rack.
-            () = signals.next() => Err(Failure::Said(format!("{} is still empty", file.display()))),
+            () = signals.next() => Err(Failure::Message(format!("{} is still empty", file.display()))),
         };
     }
     let options = Options {
@@ -56,7 +56,7 @@ pub async fn run(arguments: Operator) -> Result<(), Failure> {
         }
     };
     tokio::select! {
-        ended = work => ended.map_err(Failure::Said),
+        ended = work => ended.map_err(Failure::Message),
         () = signals.next() => Ok(()),
     }
 }

@@ -27,7 +27,7 @@ impl klamm_registry::SubjectAuthorizer for TopicRights {
 pub struct RegisteredSchemas(pub SchemaValidator);
 
 impl SchemaRegistry for RegisteredSchemas {
-    fn judge(&self, uses: Vec<SchemaUse>) -> SchemaCheck<'_> {
+    fn validate(&self, uses: Vec<SchemaUse>) -> SchemaCheck<'_> {
         Box::pin(async move {
             let mut verdicts = Vec::with_capacity(uses.len());
             for used in uses {

@@ -105,7 +105,7 @@ fn own_settings(setting: &str) -> Result<BTreeMap<String, String>, Failure> {
             let options = klamm_connect::Options::from_environment();
             options
                 .admit(false)
-                .map_err(|error| Failure::Said(error.to_string()))?;
+                .map_err(|error| Failure::Message(error.to_string()))?;
             Ok(options.defaults)
         }
         _ => Ok(BTreeMap::new()),
@@ -150,7 +150,7 @@ pub(super) struct StandalonePart {
 }
 
 pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs) -> Result<(), Failure> {
-    drop(start_logging(arguments.log_format).map_err(Failure::Said)?);
+    drop(start_logging(arguments.log_format).map_err(Failure::Message)?);
     crate::process::descriptors::raise_limit();
     crate::process::memory_limit::apply(
         arguments.memory_bytes,
@@ -172,18 +172,19 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         .unwrap_or_default();
     let mut settings = Settings {
         listeners: parse_listeners(listen)
-            .map_err(|problem| Failure::Said(format!("--listen: {problem}")))?,
+            .map_err(|problem| Failure::Message(format!("--listen: {problem}")))?,
         tls: arguments.keystore.map(|keystore| Tls {
             keystore,
             truststore: arguments.truststore,
         }),
         local_only: false,
         users: (arguments.users.as_deref().map(Users::parse).transpose())
-            .map_err(|problem| Failure::Said(format!("--users: {problem}")))?,
+            .map_err(|problem| Failure::Message(format!("--users: {problem}")))?,
     };
     if let Some(monitors) = &arguments.metrics_users {
         let users = Users::with_monitors(settings.users, monitors);
-        settings.users = Some(users.map_err(|problem| Failure::Said(format!("--metrics-users: {problem}")))?);
+        settings.users =
+            Some(users.map_err(|problem| Failure::Message(format!("--metrics-users: {problem}")))?);
     }
     let settings = port_users::admit_prometheus(settings);
     #[cfg(feature = "sql")]
@@ -192,16 +193,16 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         .as_deref()
         .map(klamm_sql::ConnectClient::at)
         .transpose())
-    .map_err(|problem| Failure::Said(format!("--connect-url: {problem}")))?;
+    .map_err(|problem| Failure::Message(format!("--connect-url: {problem}")))?;
     let mut signals = StopSignals::listen()?;
     let bootstrap = own_text("bootstrap.servers").filter(|_| !is_set("--bootstrap", "KLAMM_BOOTSTRAP"));
     let login = own_text("security.protocol").filter(|_| !is_set("--command-config", "KLAMM_COMMAND_CONFIG"));
     let options = Options {
         bootstrap: bootstrap.unwrap_or(arguments.connection.bootstrap()).to_owned(),
         dial: match login {
-            Some(_) => {
-                Arc::new(SecureDialer::from_settings(&own).map_err(|error| Failure::Said(error.to_string()))?)
-            }
+            Some(_) => Arc::new(
+                SecureDialer::from_settings(&own).map_err(|error| Failure::Message(error.to_string()))?,
+            ),
             None => arguments.connection.dial()?,
         },
         client_id: Str::from_static(standalone.client_id),
@@ -216,7 +217,7 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
     };
     let http_server =
         HttpServer::open_to(standalone.origins, None, settings, admin::with_metrics(part)).await;
-    let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;
+    let http_server = http_server.map_err(|error| Failure::Message(error.to_string()))?;
     signals.next().await;
     tracing::info!("stopping");
     http_server.stop().await;

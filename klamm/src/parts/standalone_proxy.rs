@@ -67,7 +67,7 @@ fn consumer_default(text: &str) -> Result<(String, String), String> {
 /// Why it cannot start.
 pub async fn run(arguments: ProxyArgs) -> Result<(), Failure> {
     let peers = parse_listeners(arguments.peers.as_deref().unwrap_or_default());
-    let listed = peers.map_err(|problem| Failure::Said(format!("--peers: {problem}")))?;
+    let listed = peers.map_err(|problem| Failure::Message(format!("--peers: {problem}")))?;
     let (dialect, default_listeners) = match arguments.strimzi {
         true => (Dialect::Strimzi, Some("http://localhost:8080")),
         false => (

@@ -28,7 +28,7 @@ pub fn fitted(limits: Limits) -> Limits {
     let bytes_max = memory::port_bytes_max();
     Limits {
         bodies_bytes: limits.bodies_bytes.min(bytes_max),
-        answers_bytes: limits.answers_bytes.min(bytes_max),
+        responses_bytes: limits.responses_bytes.min(bytes_max),
         ..limits
     }
 }

@@ -87,7 +87,7 @@ pub trait ClusterAccess {
         &self,
         broker: Option<i32>,
         request: &C,
-    ) -> impl Future<Output = Result<C::Answer, LinkError>>;
+    ) -> impl Future<Output = Result<C::Response, LinkError>>;
 
     /// Requests the brokers, and these topics or all. The result may have other topics too.
     fn metadata(&self, topics: Option<&[Str]>) -> impl Future<Output = Result<Arc<Metadata>, LinkError>>;

@@ -247,7 +247,7 @@ impl CopyRound {
         }
         let fetched = access.fetch_mirrors(reads).await;
         let mut responses = fetched.iter().filter_map(|(_, data)| data.as_ref().ok());
-        let has_room = responses.all(|data| data.records.as_ref().is_none_or(Records::is_empty));
+        let has_capacity = responses.all(|data| data.records.as_ref().is_none_or(Records::is_empty));
         for (key, data) in fetched {
             let Some(copy) = self.copies.get(&key) else {
                 continue;
@@ -255,7 +255,7 @@ impl CopyRound {
             let last = data.map_err(|error| format!("cannot be read: {error}"));
             match last.and_then(|data| LastBatch::of(&data, copy.end - 1)) {
                 Ok(LastBatch::OutOfRange) => self.update(&key, |copy| copy.on_empty(access.now_ms())),
-                Ok(LastBatch::Pending) if has_room => self.update(&key, PartitionCopy::on_empty_read),
+                Ok(LastBatch::Pending) if has_capacity => self.update(&key, PartitionCopy::on_empty_read),
                 Ok(LastBatch::Pending) => {}
                 Ok(last) => drop(found.insert(key, last)),
                 Err(why) => self.stall(&key, format!("the mirror {}-{} {why}", key.0, key.1)),
@@ -299,7 +299,8 @@ impl CopyRound {
         }));
         let mut out_of_range = Vec::new();
         let fetched = access.fetch_source(&reads).await?;
-        let has_room = (fetched.iter()).all(|(_, data)| data.records.as_ref().is_none_or(Records::is_empty));
+        let has_capacity =
+            (fetched.iter()).all(|(_, data)| data.records.as_ref().is_none_or(Records::is_empty));
         for (key, data) in fetched {
             let (Some(own), Some(copy)) = (own.get(&key), self.copies.get(&key)) else {
                 continue;
@@ -307,7 +308,7 @@ impl CopyRound {
             let (offset, is_compacted) = (copy.end - 1, copy.mirror.is_compacted);
             match LastBatch::of(&data, offset) {
                 Ok(LastBatch::OutOfRange) => out_of_range.push(key),
-                Ok(LastBatch::Pending) if has_room && data.high_watermark == offset + 1 => {
+                Ok(LastBatch::Pending) if has_capacity && data.high_watermark == offset + 1 => {
                     self.update(&key, PartitionCopy::on_empty_source_read);
                 }
                 Ok(LastBatch::Pending) => {}

@@ -128,11 +128,11 @@ impl ClientAccess {
 }
 
 impl ClusterAccess for ClientAccess {
-    async fn call<C: Call>(&self, broker: Option<i32>, request: &C) -> Result<C::Answer, LinkError> {
+    async fn call<C: Call>(&self, broker: Option<i32>, request: &C) -> Result<C::Response, LinkError> {
         let cluster = self.cluster().await?;
         Ok(match broker {
-            Some(broker) => cluster.ask(broker, request).await?,
-            None => cluster.ask_any(request).await?,
+            Some(broker) => cluster.call(broker, request).await?,
+            None => cluster.call_any(request).await?,
         })
     }
 

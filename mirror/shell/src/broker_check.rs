@@ -14,7 +14,7 @@ pub async fn is_klamm(cluster: &Cluster, which: &str) -> Result<bool, LinkError>
         ..BackupRequest::default()
     };
     for &broker in cluster.metadata().brokers.keys() {
-        let code = match cluster.ask(broker, &request).await {
+        let code = match cluster.call(broker, &request).await {
             Err(Error::Connection {
                 reason: ConnectionError::NotServed { .. },
                 ..

@@ -58,8 +58,8 @@ struct BrokerProbe {
 
 impl BrokerProbe {
     async fn negotiate_versions(&mut self) -> io::Result<()> {
-        let mut step = HandshakeStep::Ask(self.machine.greet().map_err(io::Error::other)?);
-        while let HandshakeStep::Ask(request) = step {
+        let mut step = HandshakeStep::Request(self.machine.greet().map_err(io::Error::other)?);
+        while let HandshakeStep::Request(request) = step {
             let response = self.exchange_frames(&request).await?;
             step = self.machine.greeted(response).map_err(io::Error::other)?;
         }
@@ -93,10 +93,10 @@ impl BrokerProbe {
         }
     }
 
-    async fn send_request<C: Call>(&mut self, request: &C) -> io::Result<C::Answer> {
+    async fn send_request<C: Call>(&mut self, request: &C) -> io::Result<C::Response> {
         let (version, parts) = self.machine.request(request, ()).map_err(io::Error::other)?;
         let response = self.exchange_frames(&parts).await?;
-        self.machine.answered(&response).map_err(io::Error::other)?;
+        self.machine.on_response(&response).map_err(io::Error::other)?;
         decode::<C>(response, version).map_err(io::Error::other)
     }
 

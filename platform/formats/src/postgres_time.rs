@@ -81,8 +81,8 @@ pub fn instant_text(us: i64) -> String {
 /// The text of ranges of `timestamptz`, as a session in UTC prints it. Each bound stands between quotes, which an array
 /// escapes.
 pub fn ranges_in_utc(text: &str) -> String {
-    let in_utc = |piece: &str| {
-        let bound = piece.trim_end_matches(['"', '\\']);
+    let in_utc = |chunk: &str| {
+        let bound = chunk.trim_end_matches(['"', '\\']);
         let us = finite_us(bound)?;
         let days = i64::try_from(us.div_euclid(DAY_US)).ok()?;
         let clock = instant_text(i64::try_from(us.rem_euclid(DAY_US)).ok()?);
@@ -93,12 +93,12 @@ pub fn ranges_in_utc(text: &str) -> String {
             .trim_end_matches('.');
         let (year, month, day) = time::civil(days);
         let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
-        let end = &piece[bound.len()..];
+        let end = &chunk[bound.len()..];
         Some(format!("{year:04}-{month:02}-{day:02} {clock}+00{era}{end}"))
     };
-    let pieces = text.split_inclusive('"');
-    pieces
-        .map(|piece| in_utc(piece).unwrap_or_else(|| piece.to_owned()))
+    let chunks = text.split_inclusive('"');
+    chunks
+        .map(|chunk| in_utc(chunk).unwrap_or_else(|| chunk.to_owned()))
         .collect()
 }
 

@@ -34,9 +34,9 @@ pub struct Limits {
     /// Bytes of all request bodies that are being read or handled.
     pub bodies_bytes: usize,
     /// Bytes of all responses that wait to be sent; a single one may be larger.
-    pub answers_bytes: usize,
+    pub responses_bytes: usize,
     /// Time from a request's head to the head of its response. A streamed body may take longer.
-    pub answer_within: Duration,
+    pub response_timeout: Duration,
     /// Time without a request after which a connection is closed.
     pub idle: Duration,
     /// The idle timeout while other connections wait to be accepted.
@@ -51,8 +51,8 @@ impl Default for Limits {
             connections: 1024,
             body_bytes: 4 << 20,
             bodies_bytes: 64 << 20,
-            answers_bytes: 64 << 20,
-            answer_within: Duration::from_secs(60),
+            responses_bytes: 64 << 20,
+            response_timeout: Duration::from_secs(60),
             idle: Duration::from_secs(60),
             idle_when_crowded: Duration::from_secs(1),
             taken_within: Duration::from_secs(60),

@@ -164,7 +164,7 @@ impl HttpServer {
             // This crate bounds the bodies of all services.
             router: part.router.layer(DefaultBodyLimit::disable()),
             budget: FairBudget::new(part.limits.bodies_bytes),
-            response_budget: FairBudget::new(part.limits.answers_bytes),
+            response_budget: FairBudget::new(part.limits.responses_bytes),
             busy_connections: FairBudget::new(part.limits.connections),
             connection_permits: Arc::new(Semaphore::new(part.limits.connections)),
             crowded: Notify::new(),

@@ -266,7 +266,7 @@ impl ServerState {
         if bytes <= SMALL_RESPONSE_BYTES {
             return (response, None);
         }
-        let all = self.limits.answers_bytes;
+        let all = self.limits.responses_bytes;
         let bytes = usize::try_from(bytes).map_or(all, |bytes| bytes.min(all));
         if let Some(permit) = self.response_budget.try_take(user, bytes) {
             return (response, Some(permit));
@@ -445,10 +445,10 @@ impl ServerState {
             body = strip_bom(body);
         }
         let response = self.router.clone().oneshot(Request::from_parts(parts, body));
-        let response = match timeout(limits.answer_within, response).await {
+        let response = match timeout(limits.response_timeout, response).await {
             Ok(Ok(response)) => response,
             Err(_) => {
-                let sentence = format!("no response within {} s", limits.answer_within.as_secs());
+                let sentence = format!("no response within {} s", limits.response_timeout.as_secs());
                 return refuse(StatusCode::SERVICE_UNAVAILABLE, &sentence);
             }
         };

@@ -258,10 +258,10 @@ impl ObjectBucket {
             };
             match self.put_as(&path, content.clone(), mode).await {
                 Ok(()) => return Ok(true),
-                Err(StoreError::Answered { status: 409, .. }) if is_conditional => break,
+                Err(StoreError::Status { status: 409, .. }) if is_conditional => break,
                 // The next comparison tells a write that came first from a store that does not understand the condition.
                 Err(
-                    StoreError::Answered {
+                    StoreError::Status {
                         status: 304 | 400 | 412 | 501,
                         ..
                     }
@@ -283,9 +283,7 @@ impl ObjectBucket {
         });
         match found.await {
             Ok((content, version)) => Ok((Some(&*content) == expected).then_some(PutMode::Update(version))),
-            Err(StoreError::Answered { status: 404, .. }) => {
-                Ok(expected.is_none().then_some(PutMode::Create))
-            }
+            Err(StoreError::Status { status: 404, .. }) => Ok(expected.is_none().then_some(PutMode::Create)),
             Err(failure) => Err(failure),
         }
     }
@@ -298,7 +296,7 @@ impl ObjectBucket {
         });
         match (put.await, &self.needs_checksum) {
             (
-                Err(StoreError::Answered {
+                Err(StoreError::Status {
                     status: 400, code, ..
                 }),
                 Some(needs_checksum),
@@ -374,9 +372,7 @@ impl ObjectBucket {
             .call(async |client| client.delete(&Path::from(name)).await)
             .await
         {
-            Err(StoreError::Answered { code, .. }) if ["NoSuchKey", "BlobNotFound"].contains(&&*code) => {
-                Ok(())
-            }
+            Err(StoreError::Status { code, .. }) if ["NoSuchKey", "BlobNotFound"].contains(&&*code) => Ok(()),
             result => result,
         }
     }
@@ -480,7 +476,7 @@ mod tests {
             bucket.put("a", Bytes::new()).await.unwrap();
             let denied = bucket.put("a", Bytes::new()).await;
             assert!(
-                matches!(denied, Err(StoreError::Answered { status: 403, .. })),
+                matches!(denied, Err(StoreError::Status { status: 403, .. })),
                 "{cloud:?}: {denied:?}"
             );
         }
@@ -491,7 +487,7 @@ mod tests {
         let bucket = scripted(Cloud::Amazon, "secret", &[404, 500, 412, 404, 429, 409]).await;
         let unknown = bucket.put_if("a", None, Bytes::new()).await;
         assert!(
-            matches!(unknown, Err(StoreError::Answered { status: 500, .. })),
+            matches!(unknown, Err(StoreError::Status { status: 500, .. })),
             "{unknown:?}"
         );
         assert!(!bucket.put_if("a", None, Bytes::new()).await.unwrap());

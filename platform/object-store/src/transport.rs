@@ -48,7 +48,7 @@ pub enum StoreError {
     },
     /// The response is an error.
     #[error("{place} answers {status} {code:.100} {message:.500}")]
-    Answered {
+    Status {
         /// The server.
         place: String,
         /// The HTTP status.
@@ -68,11 +68,11 @@ impl StoreError {
     pub fn passes(&self) -> bool {
         match self {
             StoreError::Unanswered { .. } => true,
-            StoreError::Answered {
+            StoreError::Status {
                 status: 501 | 505, ..
             }
             | StoreError::Other(_) => false,
-            StoreError::Answered { status, code, .. } => {
+            StoreError::Status { status, code, .. } => {
                 matches!(status, 307 | 408 | 429 | 500..)
                     || RETRIABLE.split(' ').any(|passing| passing == code)
             }
@@ -99,7 +99,7 @@ impl StoreError {
                     .unwrap_or_default()
                     .to_owned()
             });
-        (!is_success || !code.is_empty()).then(|| StoreError::Answered {
+        (!is_success || !code.is_empty()).then(|| StoreError::Status {
             place: address.to_owned(),
             status,
             code,
@@ -201,7 +201,7 @@ impl Transport {
                 }
                 return Ok(response);
             };
-            if !matches!(&failure, StoreError::Answered { code, .. } if is_busy(status, code)) {
+            if !matches!(&failure, StoreError::Status { code, .. } if is_busy(status, code)) {
                 // A conditional write may have failed because of its own earlier attempt, so its outcome is unknown.
                 let is_conflict = matches!(status, 304 | 409 | 412);
                 return Err(doubtful_write.filter(|_| is_conflict).unwrap_or(failure));
@@ -229,7 +229,7 @@ impl Transport {
         let mut client = kept
             .map_or_else(|| self.client(uri), Ok)
             .map_err(StoreError::Other)?;
-        let response = timeout(self.within, client.ask(request)).await;
+        let response = timeout(self.within, client.call(request)).await;
         let response = response.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.within)));
         let response = response.map_err(|reason| StoreError::Unanswered {
             place: address.to_owned(),

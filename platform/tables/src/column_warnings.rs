@@ -41,7 +41,7 @@ pub fn column_warnings(schema: &Column, translator: &RecordTranslator) -> Vec<St
              and raise klamm.table.version"
         ));
     }
-    if translator.rules.has_misfits {
+    if translator.rules.has_mismatches {
         warnings.push(format!(
             "some values do not fit the column of their member, and are only in {rest}"
         ));

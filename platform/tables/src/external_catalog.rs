@@ -170,7 +170,7 @@ async fn send(url: &str, token: Option<&str>, body: Option<String>) -> Result<(u
     }
     let request = request.body(Full::new(body.unwrap_or_default().into()));
     let response = Client::of(&url, None)?
-        .ask(request.map_err(|error| error.to_string())?)
+        .call(request.map_err(|error| error.to_string())?)
         .await?;
     Ok((
         response.status().as_u16(),

@@ -33,12 +33,12 @@ pub struct KeySample {
 }
 
 impl KeySample {
-    fn has_room_for(&self, id: RowId) -> bool {
+    fn has_capacity_for(&self, id: RowId) -> bool {
         self.end.is_none_or(|end| id < end)
     }
 
     fn insert(&mut self, id: RowId, record: (i32, i64), keys_max: usize) {
-        if self.has_room_for(id) {
+        if self.has_capacity_for(id) {
             self.latest.insert(id, record);
             if self.latest.len() > keys_max {
                 self.end = self.latest.pop_last().map(|(id, _)| id);
@@ -71,11 +71,11 @@ impl KeyOrder {
             .latest
             .get(&id)
             .or_else(|| self.previous.latest.get(&id));
-        let order = match latest.filter(|_| self.current.has_room_for(id)) {
+        let order = match latest.filter(|_| self.current.has_capacity_for(id)) {
             Some((other, latest_ms)) if *other != partition => timestamp_ms.cmp(latest_ms),
             _ => Ordering::Greater,
         };
-        if order.is_ge() && self.current.has_room_for(id) {
+        if order.is_ge() && self.current.has_capacity_for(id) {
             self.current
                 .insert(id, (partition, timestamp_ms), self.keys_max());
         }

@@ -38,7 +38,7 @@ pub struct ColumnInference {
     columns: i32,
     has_grown: bool,
     /// Whether a number, or the value of a member that has a column, has fitted no column.
-    pub has_misfits: bool,
+    pub has_mismatches: bool,
     /// How many more values the current record may have. A struct has one for each column before its last member.
     budget: usize,
 }
@@ -86,8 +86,8 @@ impl ColumnInference {
                 None if is_empty(text) => {}
                 None => {
                     // A later number of this member is likely to get a column.
-                    self.has_misfits |= is_number(text) && self.columns < COLUMNS_MAX;
-                    self.has_misfits |= columns.iter().any(|column| column.holds(field));
+                    self.has_mismatches |= is_number(text) && self.columns < COLUMNS_MAX;
+                    self.has_mismatches |= columns.iter().any(|column| column.holds(field));
                     rest.add(&name, Some(&raw::compact(text)));
                 }
             }

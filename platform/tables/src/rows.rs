@@ -324,7 +324,7 @@ impl RecordTranslator {
         if let Some(members) = plain {
             self.has_fitted |= self.inference.fill(members, schema, &mut row);
             self.rules.has_inferred_columns = true;
-            self.rules.has_misfits |= self.inference.has_misfits;
+            self.rules.has_mismatches |= self.inference.has_mismatches;
             if self.mode == Mode::Upsert {
                 unchanged.extend((1..row.len()).filter(|at| is_unchanged(&row[*at])));
             }
@@ -703,8 +703,8 @@ impl RecordTranslator {
                 )));
             }
         };
-        let room = SUBJECTS_MAX.saturating_sub(self.rules.subjects.len());
-        self.rules.subjects.extend(used.into_iter().take(room));
+        let capacity_left = SUBJECTS_MAX.saturating_sub(self.rules.subjects.len());
+        self.rules.subjects.extend(used.into_iter().take(capacity_left));
         self.codecs.insert(named, Arc::clone(&codec));
         Ok(codec)
     }

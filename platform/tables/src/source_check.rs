@@ -54,8 +54,8 @@ impl SourceCheck {
     /// Notes the event of a row, and returns what it says about the key's earlier row.
     pub fn admit(&mut self, event: &ChangeEvent, partition: usize, timestamp_ms: i64) -> ExpectedRow {
         if !self.tables.contains(&event.table) {
-            let has_room = self.tables.len() < TABLES_MAX;
-            self.tables.insert(if has_room { event.table } else { 0 });
+            let has_capacity = self.tables.len() < TABLES_MAX;
+            self.tables.insert(if has_capacity { event.table } else { 0 });
         }
         if self.coverage == Coverage::Unread {
             self.coverage = match event.op == b'r' && !event.is_incremental {

@@ -52,7 +52,8 @@ pub struct RecordRules {
     /// Whether a member of plain JSON has ever given a column its name.
     pub has_inferred_columns: bool,
     /// Whether such a column lacks a value that is only in the column `_rest`.
-    pub has_misfits: bool,
+    #[serde(rename = "has_misfits")]
+    pub has_mismatches: bool,
     /// Whether its latest value without a schema was a JSON object.
     pub has_plain_json: bool,
     pub key_shape: Option<KeyShape>,

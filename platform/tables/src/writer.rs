@@ -631,7 +631,7 @@ impl TableWriter<'_> {
                 .await?;
             let response = self
                 .cluster
-                .ask(self.cluster.leader(topic, partition).await?, &request)
+                .call(self.cluster.leader(topic, partition).await?, &request)
                 .await?;
             let found = response
                 .topics

@@ -94,7 +94,7 @@ pub struct BackupResponse {
     pub finished: i64,
     /// Which of them it has last found whole, or with defects that another backup would not repair.
     #[field(tagged = "0+", tag = 0)]
-    pub judged: i64,
+    pub checked: i64,
     /// What the latest backup lacks, for people.
     #[field(tagged = "0+", tag = 1)]
     pub defects: Vec<Str>,

@@ -130,7 +130,7 @@ mod tests {
             let read = DescribeClusterRequest::decode(&mut Decoder::new(bytes), version);
             assert_eq!(read, Ok(asking));
 
-            let answer = DescribeClusterResponse {
+            let response = DescribeClusterResponse {
                 old_clients: Some(OldClients {
                     uses: vec![OldClientUse {
                         client_id: "c".into(),
@@ -142,11 +142,11 @@ mod tests {
                 ..DescribeClusterResponse::default()
             };
             let plain = bytes_of(&DescribeClusterResponse::default(), version);
-            let bytes = bytes_of(&answer, version);
+            let bytes = bytes_of(&response, version);
             assert_eq!(plain.split_last().map(|(tags, _)| *tags), Some(0));
             assert!(bytes.starts_with(&plain[..plain.len() - 1]));
             let read = DescribeClusterResponse::decode(&mut Decoder::new(bytes), version);
-            assert_eq!(read, Ok(answer));
+            assert_eq!(read, Ok(response));
         }
         let names =
             |schema: &crate::Schema| -> Vec<_> { schema.body.fields.iter().map(|f| f.name).collect() };

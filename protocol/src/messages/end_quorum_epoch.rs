@@ -70,7 +70,7 @@ pub struct EndQuorumEpochResponse {
     /// INCONSISTENT_CLUSTER_ID, CLUSTER_AUTHORIZATION_FAILED.
     pub error_code: ErrorCode,
     /// Always the metadata topic.
-    pub topics: Vec<AnsweredTopicData>,
+    pub topics: Vec<TopicResult>,
     /// Where the leader that the voter knows is reached.
     #[field(versions = "1+", tag = 0, tagged = "1+")]
     pub node_endpoints: Vec<NodeEndpoint>,
@@ -78,16 +78,16 @@ pub struct EndQuorumEpochResponse {
 
 /// The topic.
 #[derive(Clone, Debug, PartialEq, Struct)]
-pub struct AnsweredTopicData {
+pub struct TopicResult {
     /// Its name.
     pub topic_name: Str,
     /// Its only partition.
-    pub partitions: Vec<AnsweredPartitionData>,
+    pub partitions: Vec<PartitionResult>,
 }
 
 /// What the voter knows.
 #[derive(Clone, Debug, PartialEq, Struct)]
-pub struct AnsweredPartitionData {
+pub struct PartitionResult {
     /// The partition.
     pub partition_index: i32,
     /// FENCED_LEADER_EPOCH, INCONSISTENT_VOTER_SET, ...

@@ -54,7 +54,7 @@ fn apache_kafka_encodes_random_values_alike() {
 fn kafka_to_us(codec: &Codec, version: i16, seed: u64, oracle: &mut Oracle) {
     let name = codec.name();
     let question = json!({"op": "random", "name": name, "version": version, "seed": seed});
-    let response = oracle.ask(&question);
+    let response = oracle.call(&question);
     let hex = response["hex"]
         .as_str()
         .unwrap_or_else(|| panic!("{question} -> {response}"));
@@ -81,7 +81,7 @@ fn us_to_kafka(codec: &Codec, version: i16, seed: u64, oracle: &mut Oracle) {
     let read = json::read(codec.schema, version, &mut Decoder::new(written.clone())).expect("we wrote it");
     let hex = json::hex(&written);
     let question = json!({"op": "roundtrip", "name": name, "version": version, "hex": hex});
-    let response = oracle.ask(&question);
+    let response = oracle.call(&question);
     assert!(
         same(&read, &response["json"]),
         "our seed {seed}, {question}\nours {read}\nKafka's {response}"
@@ -94,7 +94,7 @@ fn us_to_kafka(codec: &Codec, version: i16, seed: u64, oracle: &mut Oracle) {
 fn apache_kafka_has_the_same_header_versions() {
     let mut oracles = Oracle::start_all();
     for oracle in &mut oracles {
-        for api in oracle.ask(&json!({"op": "list"}))["apis"]
+        for api in oracle.call(&json!({"op": "list"}))["apis"]
             .as_array()
             .expect("a list of APIs")
         {
@@ -144,7 +144,7 @@ fn vectors_of(codec: &Codec, version: i16, oracle: &mut Oracle) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for seed in 0..40 {
         let question = json!({"op": "random", "name": codec.name(), "version": version, "seed": seed});
-        let response = oracle.ask(&question);
+        let response = oracle.call(&question);
         let hex = response["hex"]
             .as_str()
             .unwrap_or_else(|| panic!("{question} -> {response}"))
@@ -180,7 +180,7 @@ fn same(ours: &Value, theirs: &Value) -> bool {
 struct Oracle {
     process: Child,
     questions: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
     versions: BTreeMap<String, Versions>,
 }
 
@@ -203,14 +203,14 @@ impl Oracle {
             .spawn()
             .unwrap_or_else(|error| panic!("{}: {error}", program.display()));
         let questions = process.stdin.take().expect("it is piped");
-        let answers = BufReader::new(process.stdout.take().expect("it is piped"));
+        let responses = BufReader::new(process.stdout.take().expect("it is piped"));
         let mut oracle = Oracle {
             process,
             questions,
-            answers,
+            responses,
             versions: BTreeMap::new(),
         };
-        let list = oracle.ask(&json!({"op": "list"}));
+        let list = oracle.call(&json!({"op": "list"}));
         for schema in list["schemas"]
             .as_array()
             .unwrap_or_else(|| panic!("no schemas: {list}"))
@@ -241,10 +241,10 @@ impl Oracle {
             .is_some_and(|versions| versions.contains(version))
     }
 
-    fn ask(&mut self, question: &Value) -> Value {
+    fn call(&mut self, question: &Value) -> Value {
         writeln!(self.questions, "{question}").expect("the oracle reads");
         let mut line = String::new();
-        self.answers.read_line(&mut line).expect("the oracle answers");
+        self.responses.read_line(&mut line).expect("the oracle answers");
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{question} -> {line:?}: {error}"))
     }
 }

@@ -122,7 +122,7 @@ impl AclRules {
     }
 
     /// Checks whether one of `principals` (`Type:name`) at `host` may perform `operation` on a resource.
-    pub fn ask(
+    pub fn authorize(
         &self,
         principals: &[Arc<str>],
         host: IpAddr,
@@ -162,14 +162,14 @@ impl AclRules {
         let mut rules = patterns.filter_map(|patterns| patterns.literal(name)).flatten();
         rules.any(|rule| rule.acl.operation == operation && rule.host.covers(host))
             && matches!(
-                self.ask(principals, host, operation, resource_type, name),
+                self.authorize(principals, host, operation, resource_type, name),
                 AclDecision::Allowed(_)
             )
     }
 
     /// Checks whether the operation is allowed on any possible resource of a type, even one that does not exist
     /// (Kafka: `Authorizer.authorizeByResourceType`). [`AclDecision::Uncovered`]: no rule matches every resource.
-    pub fn ask_any(
+    pub fn authorize_any(
         &self,
         principals: &[Arc<str>],
         host: IpAddr,

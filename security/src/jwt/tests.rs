@@ -441,7 +441,7 @@ fn a_user_with_unknown_groups_has_the_denials_of_all_groups_and_the_rights_of_no
     let writes = |acls: &AclRules, claims: Value| {
         let (user, host) = (identify(&claims).unwrap().identity(), [127, 0, 0, 1].into());
         ["pay", "news", "logs"].map(|topic| {
-            let decision = acls.ask(
+            let decision = acls.authorize(
                 user.principals(),
                 host,
                 Operation::Write,

@@ -63,7 +63,7 @@ impl PendingPacks {
     fn of(manifest: &Manifest, after: i64) -> PendingPacks {
         let mut packs = BTreeMap::<String, (BTreeSet<LogKey>, i64)>::new();
         for log in &manifest.logs {
-            for chunk in log.pieces.iter().filter(|chunk| chunk.number > after) {
+            for chunk in log.chunks.iter().filter(|chunk| chunk.number > after) {
                 let name = pack_name(chunk.number, chunk.nonce);
                 let (keys, bytes) = packs.entry(name).or_default();
                 keys.insert(log.key());
@@ -213,7 +213,7 @@ impl BackupCheck {
             if self.next.1.max(log.pointer().start) < log.pointer().end {
                 return self.check_tier(log);
             }
-            if self.reads_back && self.next.2 < log.pieces.len() {
+            if self.reads_back && self.next.2 < log.chunks.len() {
                 return self.read_chunks(log);
             }
             self.next = (self.next.0 + 1, 0, 0);
@@ -264,12 +264,12 @@ impl BackupCheck {
 
     fn read_chunks(&mut self, log: &LogBackup) -> Result<(), TierError> {
         let folder = packs_folder(&self.name.cluster_id);
-        for chunk in log.pieces.iter().skip(self.next.2).take(CHUNKS_PER_STEP) {
+        for chunk in log.chunks.iter().skip(self.next.2).take(CHUNKS_PER_STEP) {
             if let Err(reason) =
                 call_unless_lost(&*self.bucket, || read_chunk(&*self.bucket, &folder, chunk))?
             {
                 self.defects.push(BackupDefect::Copy(log.key(), reason));
-                self.next.2 = log.pieces.len();
+                self.next.2 = log.chunks.len();
                 break;
             }
             self.next.2 += 1;

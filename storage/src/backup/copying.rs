@@ -66,7 +66,7 @@ pub enum BackupStep {
     /// This upload, and then [`LogBackupWriter::on_uploaded`].
     Upload(UploadJob),
     /// A chunk, and then [`LogBackupWriter::on_packed`].
-    Piece(ChunkRead),
+    Chunk(ChunkRead),
 }
 
 /// Backs up one log step by step, up to its cut. The log has to be [kept](Log::set_kept) from the cut on.
@@ -100,11 +100,11 @@ impl LogBackup {
     /// Whether the backup `number` should upload the log again, because its chunks have records that DeleteRecords or
     /// compaction has removed since. That happens at most once in `period` backups, as the log may be large.
     pub fn is_due_for_rewrite(&self, log: &Log, cut: &LogCut, number: i64, period: i64) -> bool {
-        let Some(first) = self.pieces.first() else {
+        let Some(first) = self.chunks.first() else {
             return false;
         };
         let straddles = |chunk: &BackupChunk| chunk.start < cut.start && cut.start < chunk.end;
-        let is_trimmed = self.pieces.iter().any(straddles);
+        let is_trimmed = self.chunks.iter().any(straddles);
         let is_compacted = cut.is_compacted
             && log.compacted_to() > first.start
             && self.chunk_bytes() > bytes_between(log, 0, self.end);
@@ -112,7 +112,7 @@ impl LogBackup {
         let shift = i64::from(crc_fast::crc32_iscsi(&self.topic_id.0)) + i64::from(self.partition);
         let period_of = |number: i64| number.saturating_add(shift) / period.max(1);
         let is_old = |chunk: &BackupChunk| period_of(chunk.number) < period_of(number);
-        (is_trimmed || is_compacted) && self.pieces.iter().any(is_old)
+        (is_trimmed || is_compacted) && self.chunks.iter().any(is_old)
     }
 }
 
@@ -150,7 +150,7 @@ impl LogBackupWriter {
             let is_bloated = cut.is_compacted && before.chunk_bytes() > 2 * log.size_bytes() + SLACK_BYTES;
             if follows && !is_bloated && agrees(before.end, before.last_epoch) {
                 backup.start = before.start.max(cut.start);
-                (backup.end, backup.pieces) = (before.end, before.pieces.clone());
+                (backup.end, backup.chunks) = (before.end, before.chunks.clone());
             }
         }
         backup.tier_id = tier_id;
@@ -163,7 +163,7 @@ impl LogBackupWriter {
             has_own_tier,
         };
         copying.point_at(log, pointer.without_before(copying.backup.start));
-        copying.has_older_chunks = cut.is_compacted && !copying.backup.pieces.is_empty();
+        copying.has_older_chunks = cut.is_compacted && !copying.backup.chunks.is_empty();
         copying
     }
 
@@ -185,7 +185,7 @@ impl LogBackupWriter {
         if pointer.is_empty() {
             self.backup.tier_since = 0;
         }
-        self.backup.pieces.retain(|chunk| chunk.end > pointer.end);
+        self.backup.chunks.retain(|chunk| chunk.end > pointer.end);
         self.end_at(log, self.backup.end.max(pointer.end));
     }
 
@@ -214,7 +214,7 @@ impl LogBackupWriter {
         let (from, bound) = (self.backup.end, self.cut.end);
         let job = log.read_kept(from, bound, CHUNK_BYTES)?;
         let bytes = bytes_between(log, from, bound).min(CHUNK_BYTES as u64);
-        Ok(BackupStep::Piece(ChunkRead {
+        Ok(BackupStep::Chunk(ChunkRead {
             job,
             from,
             bytes,
@@ -227,7 +227,7 @@ impl LogBackupWriter {
         // An upload begins at the log start offset at the earliest, which may have risen since the cut.
         let is_possible = self.has_own_tier && (log.log_start_offset()..stable).contains(&pointer.end);
         let is_due = || {
-            self.backup.pieces.len() >= CHUNKS_MAX || bytes_between(log, pointer.end, stable) >= OBJECT_BYTES
+            self.backup.chunks.len() >= CHUNKS_MAX || bytes_between(log, pointer.end, stable) >= OBJECT_BYTES
         };
         if !is_possible || !is_due() {
             return None;
@@ -249,7 +249,7 @@ impl LogBackupWriter {
         let base_offset = bases.take_while(|base_offset| *base_offset <= end).last();
         let floor = base_offset.unwrap_or(end).max(self.cut.local_start);
         let mut bytes = bytes_between(log, end, self.cut.end).max(1);
-        while let Some(last) = self.backup.pieces.last() {
+        while let Some(last) = self.backup.chunks.last() {
             let (start, size) = (last.start, last.bytes.unsigned_abs());
             // Allow 50 % more, as the sizes are estimates.
             let is_small = size <= bytes + bytes / 2 && size + bytes <= CHUNK_BYTES as u64;
@@ -257,7 +257,7 @@ impl LogBackupWriter {
                 return;
             }
             bytes += size;
-            self.backup.pieces.pop();
+            self.backup.chunks.pop();
             self.end_at(log, start.max(self.backup.pointer().end));
         }
     }
@@ -275,13 +275,13 @@ impl LogBackupWriter {
         self.point_at(log, pointer);
     }
 
-    /// The chunk of [`BackupStep::Piece`] is in the bucket.
+    /// The chunk of [`BackupStep::Chunk`] is in the bucket.
     pub fn on_packed(&mut self, log: &Log, packed: PackedChunk) {
         if packed.has_gaps && std::mem::take(&mut self.has_older_chunks) {
-            self.backup.pieces.clear();
+            self.backup.chunks.clear();
             return self.end_at(log, self.backup.pointer().end);
         }
-        self.backup.pieces.extend(packed.chunk);
+        self.backup.chunks.extend(packed.chunk);
         self.end_at(log, packed.end);
     }
 }

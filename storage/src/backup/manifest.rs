@@ -189,7 +189,7 @@ pub struct LogBackup {
     /// See [`LogBackup::pointer`]; no bytes if the tier is empty.
     pub tier_pointer: Bytes,
     /// In the order of their offsets. The first may begin in the tier, or before the start.
-    pub pieces: Vec<BackupChunk>,
+    pub chunks: Vec<BackupChunk>,
 }
 
 /// Consecutive batches of one log in a pack.
@@ -258,13 +258,13 @@ impl LogBackup {
     }
 
     pub(super) fn chunk_bytes(&self) -> u64 {
-        self.pieces.iter().map(|chunk| chunk.bytes.unsigned_abs()).sum()
+        self.chunks.iter().map(|chunk| chunk.bytes.unsigned_abs()).sum()
     }
 
     fn is_sound(&self) -> bool {
         let is_known = self.tier_pointer.is_empty() || TierPointer::decode(&self.tier_pointer).is_some();
         let fits = |chunk: &BackupChunk| chunk.position >= 0 && u32::try_from(chunk.bytes).is_ok();
-        is_known && (0..=self.end).contains(&self.start) && self.pieces.iter().all(fits)
+        is_known && (0..=self.end).contains(&self.start) && self.chunks.iter().all(fits)
     }
 }
 
@@ -298,8 +298,8 @@ impl Manifest {
 
     /// The names of the packs that it refers to.
     pub(super) fn packs(&self) -> BTreeSet<String> {
-        let pieces = self.logs.iter().flat_map(|log| &log.pieces);
-        pieces.map(|chunk| pack_name(chunk.number, chunk.nonce)).collect()
+        let chunks = self.logs.iter().flat_map(|log| &log.chunks);
+        chunks.map(|chunk| pack_name(chunk.number, chunk.nonce)).collect()
     }
 
     /// Stores it. From then on a restore may use it.

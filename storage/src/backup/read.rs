@@ -15,7 +15,7 @@ pub struct BackupReader<'a> {
     packs: String,
     tier: Tier,
     location: Option<BlockLocation>,
-    pieces: &'a [BackupChunk],
+    chunks: &'a [BackupChunk],
     next: i64,
 }
 
@@ -36,7 +36,7 @@ impl<'a> BackupReader<'a> {
                 pointer: log.pointer(),
             },
             location: None,
-            pieces: &log.pieces,
+            chunks: &log.chunks,
             next: from,
         }
     }
@@ -59,12 +59,12 @@ impl<'a> BackupReader<'a> {
             (self.next, self.location) = (block.place.offsets().end, block.place.next());
             return Ok(Some(batches));
         }
-        let Some((chunk, rest)) = self.pieces.split_first() else {
+        let Some((chunk, rest)) = self.chunks.split_first() else {
             return Ok(None);
         };
         let (name, bytes) = read_chunk(&*self.bucket, &self.packs, chunk)?;
         let batches = self.parse(bytes, &name)?;
-        (self.next, self.pieces) = (self.next.max(chunk.end), rest);
+        (self.next, self.chunks) = (self.next.max(chunk.end), rest);
         Ok(Some(batches))
     }
 

@@ -36,7 +36,7 @@ impl Manifest {
         let mut due = self.partly_used_packs(below).take(PACKS_MAX).peekable();
         let mut serial = random;
         while let Some((pack, indexes)) = due.next() {
-            let chunks = Vec::from_iter(indexes.iter().map(|(log, at)| &self.logs[*log].pieces[*at]));
+            let chunks = Vec::from_iter(indexes.iter().map(|(log, at)| &self.logs[*log].chunks[*at]));
             if let Some(copies) = download(bucket, &format!("{folder}/{pack}"), &chunks) {
                 for (index, bytes) in indexes.into_iter().zip(copies) {
                     moved.push((index, content.len()));
@@ -51,7 +51,7 @@ impl Manifest {
                 let object = format!("{folder}/{}", pack_name(name.number, nonce));
                 bucket.put(&object, std::mem::take(&mut content).into())?;
                 for ((log, at), position) in moved.drain(..) {
-                    let chunk = &mut self.logs[log].pieces[at];
+                    let chunk = &mut self.logs[log].chunks[at];
                     (chunk.number, chunk.nonce) = (name.number, nonce);
                     chunk.position = (position as u64).cast_signed();
                 }
@@ -67,7 +67,7 @@ impl Manifest {
     fn partly_used_packs(&self, below: i64) -> impl Iterator<Item = (String, Vec<ChunkIndex>)> + use<> {
         let mut packs = BTreeMap::<(i64, i64), Vec<ChunkIndex>>::new();
         for (log, backup) in self.logs.iter().enumerate() {
-            for (at, chunk) in backup.pieces.iter().enumerate() {
+            for (at, chunk) in backup.chunks.iter().enumerate() {
                 if chunk.number < below {
                     packs
                         .entry((chunk.number, chunk.nonce))

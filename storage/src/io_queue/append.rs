@@ -148,7 +148,7 @@ fn write(fs: &dyn Fs, segment: &Segment, appends: &mut [AppendJob]) -> io::Resul
             }
             Ok(())
         }
-        Err(_) if PlantedBug::IgnoredNoRoom.is_on() => Ok(()),
+        Err(_) if PlantedBug::IgnoredNoSpace.is_on() => Ok(()),
         Err(error) => {
             segment.reserved.store(0, Ordering::Relaxed);
             // The producer will get an error for these records. So the files must return to their state

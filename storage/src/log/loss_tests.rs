@@ -485,11 +485,11 @@ fn a_transaction_that_began_in_the_missing_start_is_open_once_that_is_back() {
 fn the_start_is_not_copied_back_onto_a_disk_that_would_be_nearly_full() {
     let (bench, batches, bases) = without_start();
     let used = bench.fs.used();
-    for (free, has_room) in [(4_500, false), (50_000, true)] {
+    for (free, has_capacity) in [(4_500, false), (50_000, true)] {
         bench.fs.set_capacity(used + free);
         let mut copy = PrefixCopy::new(Path::new(DIR), (0, bases[2]), 2000, 4000);
-        assert_eq!(copy.write(&bench.fs, &batches).unwrap(), has_room);
-        assert_eq!(bench.fs.used() > used, has_room);
+        assert_eq!(copy.write(&bench.fs, &batches).unwrap(), has_capacity);
+        assert_eq!(bench.fs.used() > used, has_capacity);
     }
 }
 

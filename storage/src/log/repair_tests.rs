@@ -412,13 +412,13 @@ fn a_copy_never_fills_the_disk() {
     let (batches, used, files) = (all(&bench), bench.fs.used(), bench.files());
     let mut copy = LogCopy::new(Path::new(DIR), key().topic_id, 300, 0);
     bench.fs.set_capacity(used + bench.log.size_bytes());
-    assert!(!copy.has_room(&bench.fs, &batches[..1]).unwrap());
+    assert!(!copy.has_capacity(&bench.fs, &batches[..1]).unwrap());
     bench.fs.set_capacity(used * 3);
-    assert!(copy.has_room(&bench.fs, &batches[..5]).unwrap());
+    assert!(copy.has_capacity(&bench.fs, &batches[..5]).unwrap());
     copy.write(&bench.fs, &batches[..5]).unwrap();
     // Other logs have grown.
     bench.fs.set_capacity(bench.fs.used() + batches[5].size() as u64);
-    assert!(!copy.has_room(&bench.fs, &batches[5..6]).unwrap());
+    assert!(!copy.has_capacity(&bench.fs, &batches[5..6]).unwrap());
     assert_eq!(bench.files(), files);
 }
 

@@ -143,7 +143,7 @@ impl LogCopy {
     ///
     /// # Errors
     /// Those of the disk.
-    pub fn has_room(&self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<bool> {
+    pub fn has_capacity(&self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<bool> {
         let mut needed: u64 = batches.iter().map(|batch| batch.size() as u64).sum();
         if self.last.is_none() {
             needed = needed.max(fs.list_dir(&self.directory)?.iter().map(|entry| entry.len).sum());
@@ -152,7 +152,7 @@ impl LogCopy {
             let space = fs.space(path)?;
             Ok(bytes + (space.total / 20).min(SPARED_BYTES_MAX) <= space.usable)
         };
-        let mut has_room = fits(needed, &self.directory)?;
+        let mut has_capacity = fits(needed, &self.directory)?;
         // The old segments of a linked log are copied to the disk of its log directory.
         let keeps_old = self.aside.as_ref().is_some_and(|old| old.is_kept);
         if let Some(log_dir) = self
@@ -162,12 +162,12 @@ impl LogCopy {
         {
             let files = fs.list_dir(&self.directory)?;
             let old = files.iter().filter(|file| !is_of_copy(&file.name));
-            has_room &= fits(old.map(|file| file.len).sum(), log_dir)?;
+            has_capacity &= fits(old.map(|file| file.len).sum(), log_dir)?;
         }
-        if !has_room {
+        if !has_capacity {
             settle_copy(fs, &self.directory)?;
         }
-        Ok(has_room)
+        Ok(has_capacity)
     }
 
     /// Appends batches and syncs them.

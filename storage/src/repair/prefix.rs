@@ -92,7 +92,7 @@ impl PrefixCopy {
             self.remove(fs)?;
         }
         let count = batches.partition_point(|batch| batch.header().last_offset() < self.until);
-        if !self.has_room(fs, &batches[..count])? {
+        if !self.has_capacity(fs, &batches[..count])? {
             return Ok(false);
         }
         let (mut position, mut parts) = (self.segments.last().map_or(0, |last| last.1), Vec::new());
@@ -126,7 +126,7 @@ impl PrefixCopy {
         Ok(true)
     }
 
-    fn has_room(&self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<bool> {
+    fn has_capacity(&self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<bool> {
         let copied: u64 = self.segments.iter().map(|(_, size)| size).sum();
         let next: u64 = batches.iter().map(|batch| batch.size() as u64).sum();
         let whole = self.expected_bytes.max(copied + next);

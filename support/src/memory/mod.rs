@@ -440,10 +440,10 @@ impl MemoryPool {
     pub fn admit(&'static self, bytes: usize) -> Result<MemoryPermit, OutOfMemory> {
         check_pressure(MemoryPressure::Critical)?;
         let mut permit = self.permit();
-        let has_room = permit.resize_within(bytes, self.capacity());
+        let has_capacity = permit.resize_within(bytes, self.capacity());
         let pools = POOLS.iter().filter(|pool| pool.name == TASKS);
         let all_bytes: usize = pools.map(|pool| pool.used_bytes()).sum();
-        match has_room && all_bytes <= limit_bytes().map_or(usize::MAX, task_bytes) {
+        match has_capacity && all_bytes <= limit_bytes().map_or(usize::MAX, task_bytes) {
             true => Ok(permit),
             false => Err(OutOfMemory::of_tasks(self)),
         }

@@ -277,7 +277,7 @@ impl IdentityProvider {
         }
         let whole = head.body(Full::new(body)).map_err(|error| error.to_string())?;
         let mut client = Client::with_tls(&uri, tls)?;
-        client.ask(whole).await
+        client.call(whole).await
     }
 }
 

@@ -53,7 +53,7 @@ fn broker() -> Broker {
         timeout_ms: 60_000,
         ..Default::default()
     };
-    broker.ask(encode(5, &create));
+    broker.call(encode(5, &create));
     broker
 }
 
@@ -101,12 +101,12 @@ fn fetches(partitions: i32) -> impl FnMut(&mut Broker) -> MeasuredCost {
     let (mut id, mut epoch) = (0, 0);
     move |broker| {
         if id == 0 {
-            broker.ask(fetch(0, 0, partitions));
+            broker.call(fetch(0, 0, partitions));
             id = decode_response::<FetchRequest, FetchResponse>(broker, 12).session_id;
             assert_ne!(id, 0, "the broker keeps a session");
         }
         epoch += 1;
-        broker.ask(fetch(id, epoch, 0))
+        broker.call(fetch(id, epoch, 0))
     }
 }
 
@@ -123,7 +123,7 @@ fn member(broker: &mut Broker) -> (Str, i32) {
         }],
         ..Default::default()
     };
-    broker.ask(encode(3, &join));
+    broker.call(encode(3, &join));
     let joined: JoinGroupResponse = decode_response::<JoinGroupRequest, _>(broker, 3);
     let sync = SyncGroupRequest {
         group_id: "members".into(),
@@ -135,7 +135,7 @@ fn member(broker: &mut Broker) -> (Str, i32) {
         }],
         ..Default::default()
     };
-    broker.ask(encode(3, &sync));
+    broker.call(encode(3, &sync));
     (joined.member_id, joined.generation_id)
 }
 
@@ -171,7 +171,7 @@ fn core(c: &mut Criterion) {
         },
     );
     measure(c, "heartbeat", &mut broker, |broker| {
-        broker.ask(heartbeat.clone())
+        broker.call(heartbeat.clone())
     });
     let commit = encode(
         7,
@@ -187,9 +187,9 @@ fn core(c: &mut Criterion) {
             ..Default::default()
         },
     );
-    measure(c, "commit", &mut broker, |broker| broker.ask(commit.clone()));
+    measure(c, "commit", &mut broker, |broker| broker.call(commit.clone()));
     let produce = produce();
-    measure(c, "produce", &mut broker, |broker| broker.ask(produce.clone()));
+    measure(c, "produce", &mut broker, |broker| broker.call(produce.clone()));
 }
 
 criterion_group!(benches, core);

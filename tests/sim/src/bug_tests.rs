@@ -117,7 +117,7 @@ searches! {
         early_publish_is_found: EarlyPublish in run,
         skipped_start_is_found: SkippedStart in run,
         ignored_sync_is_found: IgnoredSync in run,
-        an_ignored_full_disk_is_found: IgnoredNoRoom in run,
+        an_ignored_full_disk_is_found: IgnoredNoSpace in run,
         forgotten_transaction_is_found: ForgottenTransaction in run,
         ignored_divergence_is_found_in_a_cluster: IgnoredDivergence in cluster,
         unclean_leader_is_found_in_a_cluster: UncleanLeader in cluster,

@@ -284,7 +284,7 @@ impl Host {
             HostEvent::Thaw(_) => {}
             HostEvent::RunIo(io_queue, thread) => self.run_io_thread(io_queue, thread),
             HostEvent::IoCompleted(io_queue, thread, dones) => {
-                let event = klamm_broker::Event::Lane(io_queue, dones);
+                let event = klamm_broker::Event::IoQueue(io_queue, dones);
                 self.report(Some(ThreadId::Io(io_queue, thread)), event)
             }
             HostEvent::Job(job) => {

@@ -193,7 +193,7 @@ impl PeerChannel {
         match open.state {
             State::Greeting => {
                 match open.core.greeted(frame)? {
-                    HandshakeStep::Ask(again) => {
+                    HandshakeStep::Request(again) => {
                         world.send_to_server(open.link, Segment::Bytes(again.concat().into()));
                     }
                     HandshakeStep::Done => open.state = State::Open,
@@ -202,9 +202,9 @@ impl PeerChannel {
             }
             State::Open => {
                 let version = open.sent.pop_front().ok_or(ConnectionError::Closed)?;
-                open.core.answered(&frame)?;
+                open.core.on_response(&frame)?;
                 let (_, call) = self.calls.front().expect("it was sent");
-                call.request.decode_answer(version, frame).map(Some)
+                call.request.decode_response(version, frame).map(Some)
             }
             State::Opening => Err(ConnectionError::Closed),
         }
@@ -233,7 +233,7 @@ impl PeerChannel {
 
 /// The text of a reply, for the trace.
 pub fn describe(reply: &PeerReply) -> String {
-    let response = match &reply.answer {
+    let response = match &reply.response {
         Ok(response) => format!("{response:?}"),
         Err(error) => error.to_string(),
     };
@@ -290,7 +290,7 @@ mod tests {
             assert!(run.step());
         }
         let replies = run.hosts[to].replies.drain(..);
-        replies.map(|reply| (reply.id, reply.answer.is_ok())).collect()
+        replies.map(|reply| (reply.id, reply.response.is_ok())).collect()
     }
 
     #[test]

@@ -179,7 +179,10 @@ fn step_until(
 
 fn reports_torn_transactions(host: &Host) -> bool {
     let mut snapshot = MetricsSnapshot::default();
-    while host.node().is_some_and(|node| node.survey(&mut snapshot)) {}
+    while host
+        .node()
+        .is_some_and(|node| node.collect_metrics(&mut snapshot))
+    {}
     snapshot.topics_with_torn_transactions > 0
 }
 

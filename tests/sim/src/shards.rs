@@ -24,7 +24,7 @@ impl Shards {
 
     /// Returns the partitions that the control plane has borrowed, in its latest event or for an inspection since.
     pub fn take_back(&self, control_plane: &mut ControlPlane) {
-        for guard in control_plane.return_loans() {
+        for guard in control_plane.return_shards() {
             self.all()[guard.shard().index()].take_back(guard);
         }
     }

@@ -66,9 +66,9 @@ pub async fn read_placement(admin: &Admin, dirs: &LogDirs) -> Result<Placement, 
             .partitions
             .iter()
             .filter(|one| !one.replicas.contains(id));
-        let room = capacity::broker_capacity(dirs, &details, elsewhere.map(|one| one.bytes));
+        let capacity_left = capacity::broker_capacity(dirs, &details, elsewhere.map(|one| one.bytes));
         let rack = broker.rack.clone();
-        placement.brokers.insert(*id, Broker { rack, room });
+        placement.brokers.insert(*id, Broker { rack, capacity_left });
     }
     Ok(placement)
 }

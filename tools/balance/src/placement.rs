@@ -55,7 +55,7 @@ pub struct Broker {
     /// Its rack.
     pub rack: Option<Str>,
     /// The bytes that it can still take. With 0 it gets no replica, not even an empty one.
-    pub room: u64,
+    pub capacity_left: u64,
 }
 
 /// A partition.

@@ -53,7 +53,7 @@ pub async fn ongoing_moves(admin: &Admin) -> Result<Vec<OngoingMove>, Error> {
         timeout_ms: TIMEOUT_MS,
         topics: None,
     };
-    let response = admin.cluster().ask_any(&request).await?;
+    let response = admin.cluster().call_any(&request).await?;
     let what = || "listing moves of replicas".to_owned();
     Error::check(what, response.error_code, response.error_message.as_ref())?;
     let mut moves = Vec::new();
@@ -88,7 +88,7 @@ pub(crate) async fn reassign(
 ) -> Result<(), Error> {
     for some in targets.chunks(REQUEST_PARTITIONS) {
         let request = reassignment_request(some);
-        let response = admin.cluster().ask_any(&request).await?;
+        let response = admin.cluster().call_any(&request).await?;
         let what = || "moving replicas".to_owned();
         Error::check(what, response.error_code, response.error_message.as_ref())?;
         for topic in &response.responses {

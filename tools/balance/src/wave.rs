@@ -32,10 +32,10 @@ impl MoveTraffic {
     /// Adds a move if each of its brokers has room for it.
     fn admit(&mut self, one: &Move) -> bool {
         let fits = bytes_by_broker(one).all(|(id, bytes)| {
-            let has_room = |traffic: &BrokerTraffic| {
+            let has_capacity = |traffic: &BrokerTraffic| {
                 traffic.partitions < BROKER_PARTITIONS && traffic.bytes + bytes <= BROKER_BYTES
             };
-            self.0.get(&id).is_none_or(has_room)
+            self.0.get(&id).is_none_or(has_capacity)
         });
         if fits {
             self.add(one);

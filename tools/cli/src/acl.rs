@@ -135,7 +135,7 @@ pub async fn run(arguments: Acl) -> Result<(), Failure> {
         Action::Delete { acl, deny } => {
             let rules = acl.rules(if deny { Permission::Deny } else { Permission::Allow });
             match admin.delete_acls(&rules).await? {
-                0 => Err(Failure::Said(
+                0 => Err(Failure::Message(
                     "there is no such ACL: `klamm acl list` lists them".to_owned(),
                 )),
                 _ => show(&rules, format),

@@ -111,7 +111,7 @@ pub async fn run(arguments: Bench) -> Result<(), Failure> {
     let (written, read) = measured.map_err(|failure| match failure {
         // The usual advice would change a topic that is deleted by now.
         Failure::Cluster(error) if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) => {
-            Failure::Said(format!(
+            Failure::Message(format!(
                 "records of {} bytes are too large for the topic\nadd --config max.message.bytes={}",
                 arguments.record_bytes,
                 // Values that cannot be compressed grow a little.
@@ -154,7 +154,7 @@ pub async fn run(arguments: Bench) -> Result<(), Failure> {
 }
 
 fn stopped() -> Failure {
-    Failure::Said("interrupted before the end".to_owned())
+    Failure::Message("interrupted before the end".to_owned())
 }
 
 fn rounded(value: f64) -> f64 {
@@ -273,7 +273,7 @@ async fn measure(
     };
     let sending = async {
         sent.await
-            .map_err(|_| Failure::Said("the producer has ended".to_owned()))?
+            .map_err(|_| Failure::Message("the producer has ended".to_owned()))?
     };
     let ((), written, read) = tokio::try_join!(sending, writing, reading)?;
     Ok((written, read))
@@ -426,7 +426,7 @@ async fn read(
             last = Instant::now();
         } else if last.elapsed() > TIMEOUT && count.load(Ordering::Acquire) < u64::MAX {
             let count = count.load(Ordering::Acquire);
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "{read} of {count} acknowledged records can be read"
             )));
         }

@@ -131,7 +131,7 @@ async fn remove_voter(admin: &Admin, node: i32, is_forced: bool) -> Result<(), F
         Ok(()) => admin.remove_voter(node).await?,
         Err(_) if is_forced => admin.force_voter_removal(node).await?,
         Err(refusal) => {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "node {node} remains a voter, since {refusal}. Start or remove the missing voters first, or use --force"
             )));
         }

@@ -168,7 +168,7 @@ pub enum Codec {}
 #[cfg(not(feature = "registry"))]
 impl Codec {
     pub fn open(_: &Cluster) -> Result<Codec, Failure> {
-        Err(Failure::Said(
+        Err(Failure::Message(
             "schemas need the registry, and this binary was built without it".to_owned(),
         ))
     }

@@ -116,7 +116,7 @@ pub async fn run(arguments: Config) -> Result<(), Failure> {
             if let Some(name) = unknown.filter(|_| !matches!(resource, ConfigResource::AllBrokers)) {
                 let meant = with_synonym(&admin, &resource, name).await;
                 let hint = meant.map_or_else(String::new, |meant| format!("; did you mean {meant}?"));
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "there is no configuration {name} here{hint}\n`klamm config get` without a name shows all of them"
                 )));
             }

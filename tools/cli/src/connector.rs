@@ -192,27 +192,27 @@ fn settings(file: Option<&Path>, connector: &str) -> Result<Value, Failure> {
     let name = file.map_or("standard input".into(), Path::to_string_lossy);
     if connector_resource::is_in(&text) {
         let settings = connector_resource::settings(&text, connector);
-        return settings.map_err(|problem| Failure::Said(format!("{name}: {problem}")));
+        return settings.map_err(|problem| Failure::Message(format!("{name}: {problem}")));
     }
     if !text.trim_start().starts_with('{') {
-        let all = properties::parse(&name, text.as_bytes()).map_err(Failure::Said)?;
+        let all = properties::parse(&name, text.as_bytes()).map_err(Failure::Message)?;
         if all.iter().all(|set| set.name != "connector.class") {
             let problem = format!(
                 "{name} is neither a JSON object, a KafkaConnector nor properties with connector.class"
             );
-            return Err(Failure::Said(problem));
+            return Err(Failure::Message(problem));
         }
         // Kafka's parser of settings drops the blanks at the end of a value too.
         return Ok(all.iter().map(|set| (&*set.name, set.value.trim_end())).collect());
     }
     let json = serde_json::from_str(&text);
-    let mut json: Value = json.map_err(|error| Failure::Said(format!("{name}: {error}")))?;
+    let mut json: Value = json.map_err(|error| Failure::Message(format!("{name}: {error}")))?;
     if !json["config"].is_object() {
         return Ok(json);
     }
     let mut members = json.as_object().into_iter().flat_map(|members| members.keys());
     match members.find(|member| !matches!(member.as_str(), "name" | "config" | "tasks" | "type")) {
-        Some(member) => Err(Failure::Said(format!(
+        Some(member) => Err(Failure::Message(format!(
             "{name}: this command does not support `{member}`"
         ))),
         None => Ok(json["config"].take()),
@@ -258,7 +258,7 @@ impl Server {
         if own["kafka_cluster_id"] == named.describe_cluster().await?.cluster_id.as_str() {
             return Ok(());
         }
-        Err(Failure::Said(format!(
+        Err(Failure::Message(format!(
             "Connect at {} does not belong to the cluster at {bootstrap}\nspecify its Connect URL: --server URL",
             self.url
         )))
@@ -277,10 +277,10 @@ impl Server {
         let (status, response) = response.map_err(|why| {
             let advice = "start a broker with `klamm`, or specify the Connect URL: --server URL";
             let advice = Failure::certificate_advice(&why).unwrap_or(advice);
-            Failure::Said(format!("no response from Connect at {url}: {why}\n{advice}"))
+            Failure::Message(format!("no response from Connect at {url}: {why}\n{advice}"))
         })?;
         let json: Value = serde_json::from_slice(&response).unwrap_or_default();
-        Err(Failure::Said(match (status, json["message"].as_str()) {
+        Err(Failure::Message(match (status, json["message"].as_str()) {
             (200..=299, _) if response.is_empty() || !json.is_null() => return Ok(json),
             (401, _) => format!("Connect at {url}: {}", Failure::HTTP_LOGIN),
             (_, Some(message)) => message.to_owned(),

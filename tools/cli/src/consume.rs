@@ -209,7 +209,7 @@ pub(crate) async fn copy(
         closed = consumer.close() => closed?,
         () = signals.again() => {
             let message = "interrupted before leaving the group: it may consume the last records again";
-            return Err(Failure::Said(message.to_owned()));
+            return Err(Failure::Message(message.to_owned()));
         }
     }
     ended
@@ -314,7 +314,7 @@ impl Output<'_> {
     fn finish(self) -> Result<(), Failure> {
         match self.undecoded {
             0 => Ok(()),
-            count => Err(Failure::Said(format!(
+            count => Err(Failure::Message(format!(
                 "{count} of the values could not be decoded, and were written unchanged"
             ))),
         }

@@ -99,7 +99,7 @@ pub async fn run(
     match left.first_key_value() {
         None => eprintln!("klamm: all {} partitions have a leader again", partitions.len()),
         Some(((topic, index), _)) => {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "{} partitions still have no leader, such as {topic}-{index}: start one of their brokers, or see its /health. If all their disks are lost, {WITHOUT_REPLICA}",
                 left.len()
             )));
@@ -114,7 +114,7 @@ async fn leaderless(admin: &Admin, topics: &[String]) -> Result<LeaderlessPartit
         .iter()
         .find(|name| !all.keys().any(|known| **known == ***name))
     {
-        return Err(Failure::Said(format!("there is no topic {unknown}")));
+        return Err(Failure::Message(format!("there is no topic {unknown}")));
     }
     let mut sizes = BTreeMap::new();
     for (broker, dirs) in &log_dirs {
@@ -162,7 +162,7 @@ async fn is_offline(admin: &Admin, broker: i32, topic: &Str, index: i32) -> Resu
         allow_auto_topic_creation: false,
         ..MetadataRequest::default()
     };
-    let response = admin.cluster().ask(broker, &request).await?;
+    let response = admin.cluster().call(broker, &request).await?;
     let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(partitions.any(|partition| partition.partition_index == index && partition.leader_id < 0))
 }
@@ -180,9 +180,9 @@ async fn elect(admin: &Admin, partitions: &LeaderlessPartitions) -> Result<(), F
         topic_partitions: Some(topics.collect()),
         timeout_ms: TIMEOUT_MS,
     };
-    let code = admin.cluster().ask_any(&request).await?.error_code;
+    let code = admin.cluster().call_any(&request).await?.error_code;
     if !code.is_none() {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "the cluster refuses the elections: {}",
             code.name()
         )));
@@ -202,7 +202,7 @@ async fn elect(admin: &Admin, partitions: &LeaderlessPartitions) -> Result<(), F
         let awaited: BTreeSet<_> = partitions().map(|(key, _)| key).collect();
         outcome = tokio::select! {
             waited = wait_for_leaders(admin, &awaited) => waited,
-            () = signals.next() => Err(Failure::Said("stopped before all partitions had a leader".to_owned())),
+            () = signals.next() => Err(Failure::Message("stopped before all partitions had a leader".to_owned())),
         };
     }
     tokio::select! {
@@ -213,7 +213,7 @@ async fn elect(admin: &Admin, partitions: &LeaderlessPartitions) -> Result<(), F
         return outcome;
     }
     let commands = Vec::from_iter(undo.iter().map(|(topic, change)| restore_command(topic, change)));
-    Err(Failure::Said(format!(
+    Err(Failure::Message(format!(
         "unclean elections may still be switched on. To restore the settings, run:\n{}",
         commands.join("\n")
     )))

@@ -14,7 +14,7 @@ pub enum Failure {
     /// An error of standard input or output.
     Stream(io::Error),
     /// Any other error, as a complete message.
-    Said(String),
+    Message(String),
 }
 
 impl From<Error> for Failure {
@@ -76,7 +76,7 @@ impl Failure {
                 None => error.to_string(),
             },
             Failure::Stream(error) => format!("cannot read or write: {error}"),
-            Failure::Said(sentence) => klamm_security::redact::message(sentence).into_owned(),
+            Failure::Message(sentence) => klamm_security::redact::message(sentence).into_owned(),
         }
     }
 }

@@ -250,7 +250,7 @@ pub(crate) async fn listed_groups(admin: &Admin, unseen: &mut Unseen) -> Result<
 async fn groups_of(cluster: &Cluster, broker: i32) -> Result<Vec<GroupListing>, Error> {
     let request = ListGroupsRequest::default();
     let attempt = || async {
-        let response = cluster.ask_within(broker, &request, RESPONSE_TIMEOUT).await;
+        let response = cluster.call_within(broker, &request, RESPONSE_TIMEOUT).await;
         if let Ok(response) = &response {
             Error::check(|| "listing groups".to_owned(), response.error_code, None)?;
         }
@@ -269,7 +269,7 @@ async fn groups_of(cluster: &Cluster, broker: i32) -> Result<Vec<GroupListing>, 
 async fn existing(admin: &Admin, group: &Str) -> Result<GroupDescription, Failure> {
     let none = || format!("there is no group {group}\n`klamm group list` lists the groups");
     let described = admin.group(group).await?;
-    described.ok_or_else(|| Failure::Said(none()))
+    described.ok_or_else(|| Failure::Message(none()))
 }
 
 async fn describe(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> {
@@ -324,7 +324,7 @@ async fn committed(
 async fn queue(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> {
     match &*existing(admin, group).await?.kind {
         SHARE => group_queue::show(admin, group, format).await,
-        _ => Err(Failure::Said(format!(
+        _ => Err(Failure::Message(format!(
             "{group} is not a share group\n`klamm group lag {group}` shows its lag"
         ))),
     }
@@ -341,7 +341,7 @@ async fn reset_offsets(admin: &Admin, reset: Reset, format: Format) -> Result<()
         chosen(admin, &reset.topics).await?
     };
     if topic_partitions.is_empty() {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "group {group} has no committed offsets\nspecify topics with --topic"
         )));
     }
@@ -385,7 +385,7 @@ async fn import(
 ) -> Result<(), Failure> {
     let after = OffsetsFile::read(file)?.offsets_of(admin, group).await?;
     if after.is_empty() {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "{} has no offsets for group {group}",
             file.display()
         )));
@@ -416,7 +416,7 @@ async fn remove_member(
         .iter()
         .find(|member| member.instance.as_ref() == Some(&instance))
     else {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "group {group} has no static member {instance}\n`klamm group describe {group}` shows its members"
         )));
     };
@@ -430,7 +430,7 @@ async fn remove_member(
             }],
             ..Default::default()
         };
-        let response = admin.cluster().ask_coordinator(group, &request).await?;
+        let response = admin.cluster().call_coordinator(group, &request).await?;
         for code in response
             .members
             .iter()
@@ -468,7 +468,7 @@ async fn shifted(
         .await?;
     let shift = |(topic_partition, end): (TopicPartition, i64)| {
         let Some(from) = committed.get(&topic_partition) else {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "{}-{} has no committed offset to shift\nspecify the other partitions with --topic TOPIC:PARTITION",
                 topic_partition.0, topic_partition.1
             )));
@@ -494,7 +494,7 @@ async fn delete_offsets(
     let mut offsets = committed(admin, group, &kind).await?;
     offsets.retain(|(name, _), _| name == topic);
     if offsets.is_empty() {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "group {group} has no offsets of {topic}\n`klamm group lag` shows its topics"
         )));
     }

@@ -63,7 +63,7 @@ pub(crate) async fn show(admin: &Admin, group: &Str, format: Format) -> Result<(
     let missing = admin.still_there(missing.collect()).await?;
     match missing.first() {
         None => Ok(()),
-        Some((topic, partition)) => Err(Failure::Said(format!(
+        Some((topic, partition)) => Err(Failure::Message(format!(
             "{} partitions are missing, such as {topic}-{partition}\ntheir leaders are down, or are not Klamm",
             missing.len()
         ))),

@@ -93,7 +93,7 @@ pub async fn run(
 /// Takes the mark off drained brokers, and returns the change that does the same in the cluster.
 fn mark_added(placement: &mut Placement, ids: &BTreeSet<i32>) -> Result<Option<ConfigChange>, Failure> {
     if let Some(id) = ids.iter().find(|id| !placement.brokers.contains_key(id)) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "broker {id} is not in the cluster: start it first, with the cluster's controller.quorum.voters"
         )));
     }
@@ -116,14 +116,14 @@ fn mark_drained(
             || replicas_on(placement, *id) > 0
     };
     if let Some(id) = ids.iter().find(|id| !is_known(id)) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "broker {id} neither runs nor has replicas"
         )));
     }
     let is_change = !placement.drained.is_superset(ids);
     placement.drained.extend(ids);
     if placement.brokers.keys().all(|id| placement.drained.contains(id)) {
-        return Err(Failure::Said(
+        return Err(Failure::Message(
             "no broker would be left: add a broker first".to_owned(),
         ));
     }
@@ -190,7 +190,7 @@ pub async fn plan(admin: &Admin, placement: &Placement, goal: Goal<'_>) -> Resul
     for id in placement.down_brokers() {
         eprintln!("klamm: broker {id} is down and gets no replicas; drain it if it is permanently lost");
     }
-    balance::plan_with_racks(placement, &down_racks, goal).map_err(Failure::Said)
+    balance::plan_with_racks(placement, &down_racks, goal).map_err(Failure::Message)
 }
 
 /// The address and rack of each fenced broker. Metadata omits these, and brokers before Kafka 4.0 do not
@@ -207,7 +207,7 @@ pub async fn try_fenced_brokers(admin: &Admin) -> Result<FencedBrokers, Error> {
         include_fenced_brokers: true,
         ..DescribeClusterRequest::default()
     };
-    let brokers = match admin.cluster().ask_any(&request).await {
+    let brokers = match admin.cluster().call_any(&request).await {
         Err(Error::Connection { reason, .. }) if !reason.retriable() => return Ok(FencedBrokers::new()),
         response => response?.brokers.into_iter(),
     };
@@ -226,7 +226,7 @@ pub async fn remove(admin: &Admin, id: i32, is_forced: bool) -> Result<(), Failu
     let placement = balance::read_placement(admin, &LogDirs::new()).await?;
     if !is_forced {
         check_empty(&placement, id).map_err(|refusal| {
-            Failure::Said(format!(
+            Failure::Message(format!(
                 "{}. With --force, it is removed and those replicas stay offline",
                 refusal.in_words()
             ))
@@ -299,7 +299,7 @@ fn check_direct(admin: &Admin) -> Result<(), Failure> {
         .map(|broker| broker.address.to_ascii_lowercase())
         .collect();
     if addresses.len() < metadata.brokers.len() {
-        return Err(Failure::Said(
+        return Err(Failure::Message(
             "a tunnel shows the disks of only one broker: run this inside the cluster's network, with a --bootstrap \
              other than localhost"
                 .to_owned(),
@@ -329,7 +329,7 @@ fn check_empty(placement: &Placement, id: i32) -> Result<(), Failure> {
         ),
         None => format!(": run `klamm cluster drain {id} --execute`"),
     };
-    Err(Failure::Said(format!("{refusal}{advice}")))
+    Err(Failure::Message(format!("{refusal}{advice}")))
 }
 
 /// Metadata leaves out the topics that the user may not describe, so no plan moves them. DescribeLogDirs lists them.
@@ -338,7 +338,7 @@ fn check_visible(placement: &Placement, dirs: &LogDirs, id: i32) -> Result<(), F
     let mut held = dirs.get(&id).into_iter().flatten().flat_map(|dir| &dir.topics);
     match held.find(|topic| !topic.partitions.is_empty() && !visible.contains(&*topic.name)) {
         None => Ok(()),
-        Some(topic) => Err(Failure::Said(format!(
+        Some(topic) => Err(Failure::Message(format!(
             "broker {id} still has replicas of {}: drain it as a user who may describe all topics",
             topic.name
         ))),
@@ -351,7 +351,7 @@ async fn wait_for_others(admin: &Admin, confirm: &ExecuteArgs) -> Result<(), Fai
     let mut reported = None;
     while let Some(topic) = topic_with_live_move(admin).await? {
         if !confirm.execute {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "replicas of {topic} are moving; with --execute, the command waits for them"
             )));
         }

@@ -29,7 +29,7 @@ impl OffsetsFile {
         let file = text
             .map_err(|error| error.to_string())
             .and_then(|text| OffsetsFile::parse(&text));
-        file.map_err(|problem| Failure::Said(format!("{}: {problem}", path.display())))
+        file.map_err(|problem| Failure::Message(format!("{}: {problem}", path.display())))
     }
 
     fn parse(text: &str) -> Result<OffsetsFile, String> {
@@ -90,7 +90,7 @@ impl OffsetsFile {
             let (topic, partition) = topic_partition;
             let extent = firsts.get(topic_partition).zip(ends.get(topic_partition));
             let missing = || {
-                Failure::Said(format!(
+                Failure::Message(format!(
                     "{topic}-{partition} does not exist; no offset of {group} was changed"
                 ))
             };

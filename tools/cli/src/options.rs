@@ -58,7 +58,7 @@ impl Access {
             }
         }
         let secured = secure_dialer(&settings);
-        let secured = secured.map_err(|error| Failure::Said(format!("{}: {error}", file.display())))?;
+        let secured = secured.map_err(|error| Failure::Message(format!("{}: {error}", file.display())))?;
         Ok(Arc::new(secured))
     }
 }
@@ -79,10 +79,11 @@ pub(crate) fn client_settings(file: &Path) -> Result<Settings, Failure> {
     static READ: Mutex<BTreeMap<PathBuf, Settings>> = Mutex::new(BTreeMap::new());
     let mut read = lock(&READ);
     if !read.contains_key(file) {
-        let settings = klamm_support::properties::read(file).map_err(Failure::Said)?;
+        let settings = klamm_support::properties::read(file).map_err(Failure::Message)?;
         let settings = settings.into_iter().map(|set| (set.name, set.value));
         let settings = with_provided_values(&settings.collect_map());
-        let settings = settings.map_err(|problem| Failure::Said(format!("{}: {problem}", file.display())))?;
+        let settings =
+            settings.map_err(|problem| Failure::Message(format!("{}: {problem}", file.display())))?;
         read.insert(file.to_owned(), settings);
     }
     Ok(read[file].clone())
@@ -131,7 +132,7 @@ pub(crate) fn bootstrap_in(file: &Path) -> Result<Option<String>, Failure> {
         (None, Some(name)) => format!("it has {name}, but no bootstrap.servers"),
         (None, None) => return Ok(None),
     };
-    Err(Failure::Said(format!(
+    Err(Failure::Message(format!(
         "{}: {problem}\nname the cluster in bootstrap.servers, or with --bootstrap HOST:PORT",
         file.display()
     )))
@@ -225,7 +226,7 @@ pub(crate) async fn connect_with(options: Options, has_file: bool) -> Result<Clu
         Error::Connection {
             reason: ConnectionError::Closed,
             ..
-        } if !has_file => Failure::Said(format!("{error}\n{LOGIN}")),
+        } if !has_file => Failure::Message(format!("{error}\n{LOGIN}")),
         error => error.into(),
     })
 }
@@ -238,7 +239,7 @@ pub(crate) fn read_text(file: Option<&Path>) -> Result<String, Failure> {
         return Ok(text::read(std::io::stdin())?);
     };
     let text = std::fs::File::open(file).and_then(text::read);
-    text.map_err(|error| Failure::Said(format!("cannot read {}: {error}", file.display())))
+    text.map_err(|error| Failure::Message(format!("cannot read {}: {error}", file.display())))
 }
 
 /// `NAME=VALUE`; the value may be empty.

@@ -30,7 +30,7 @@ impl PatternArgs {
             let pattern = whole(name)?;
             let mut matching = all.keys().filter(|topic| pattern.is_match(topic)).peekable();
             if matching.peek().is_none() {
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "no topic matches {name}\na pattern has to match the whole name, as orders.* does, \
                      and skips internal topics"
                 )));
@@ -45,7 +45,7 @@ impl PatternArgs {
 pub fn whole(pattern: &str) -> Result<Regex, Failure> {
     // On its own first: `a)|(b` would break out of the brackets.
     let whole = Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")));
-    whole.map_err(|error| Failure::Said(error.to_string()))
+    whole.map_err(|error| Failure::Message(error.to_string()))
 }
 
 /// All partitions of a topic, or the chosen one.
@@ -56,7 +56,7 @@ pub async fn partitions(
 ) -> Result<BTreeSet<TopicPartition>, Failure> {
     let all = admin.topic(name).await?.partitions;
     if let Some(partition) = chosen.filter(|partition| !all.contains_key(partition)) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "topic {name} has no partition {partition}\n`klamm topic describe {name}` lists its partitions"
         )));
     }

@@ -125,7 +125,7 @@ pub async fn run(arguments: Produce) -> Result<(), Failure> {
     let is_plain = is_binary || arguments.key_separator.is_some() || arguments.null.is_some();
     if arguments.format == InputFormat::Json && (is_plain || arguments.file.is_some()) {
         let message = "--format json cannot be combined with --key-separator, --null, --file, --key-encoding or --value-encoding";
-        return Err(Failure::Said(message.to_owned()));
+        return Err(Failure::Message(message.to_owned()));
     }
     let count = write(&at.cluster().await?, &arguments, None).await?;
     println!("{count} {} written to {}", plural(count), arguments.topic);
@@ -229,7 +229,7 @@ impl<'a> Writer<'a> {
             .map(|key| arguments.key_encoding.read(key.as_bytes()));
         let key = key
             .transpose()
-            .map_err(|problem| Failure::Said(format!("--key {problem}")))?;
+            .map_err(|problem| Failure::Message(format!("--key {problem}")))?;
         let empty = ProducerRecord {
             topic: arguments.topic.as_str().into(),
             partition: arguments.partition,
@@ -422,7 +422,7 @@ impl<'a> Writer<'a> {
 
     fn wrong(&self, problem: &str) -> Failure {
         let number = self.lines;
-        Failure::Said(match &self.arguments.file {
+        Failure::Message(match &self.arguments.file {
             Some(file) => format!("{} {problem}", file.display()),
             None if self.is_array => {
                 format!("element {number}, counted from the oldest, {problem}\nthe older ones were written")
@@ -447,7 +447,7 @@ fn whole(file: &Path, longest: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let read =
         std::fs::File::open(file).and_then(|file| file.take(longest as u64 + 1).read_to_end(&mut bytes));
-    read.map_err(|error| Failure::Said(format!("cannot read {}: {error}", file.display())))?;
+    read.map_err(|error| Failure::Message(format!("cannot read {}: {error}", file.display())))?;
     Ok(bytes)
 }
 
@@ -456,7 +456,7 @@ fn finished(result: Result<Result<u64, Failure>, tokio::task::JoinError>) -> Res
 }
 
 fn stopped() -> Failure {
-    Failure::Said("stopped before everything was acknowledged".to_owned())
+    Failure::Message("stopped before everything was acknowledged".to_owned())
 }
 
 fn plural(count: u64) -> &'static str {

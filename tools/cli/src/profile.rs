@@ -104,7 +104,7 @@ pub async fn run(arguments: Profile) -> Result<(), Failure> {
             {
                 let message = "a profile stores no credentials, so its addresses must not contain NAME:PASSWORD@\n\
                             commands read them from KLAMM_HTTP_USER, KLAMM_ADMIN_USER or --command-config";
-                return Err(Failure::Said(message.to_owned()));
+                return Err(Failure::Message(message.to_owned()));
             }
             if let Some(file) = &mut addresses.command_config {
                 for (name, path) in client_settings(file)? {
@@ -227,7 +227,7 @@ pub fn profile_variables(
         _ => None,
     };
     if let Some(option) = lacking.filter(|_| !is_typed) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "profile {name} has no address for this command\n`klamm profile set` takes it as --{option}"
         )));
     }
@@ -255,11 +255,11 @@ impl Profiles {
         };
         let text = std::fs::File::open(&file).and_then(text::read);
         let all = text.and_then(|text| Ok(serde_json::from_str(&text)?));
-        all.map_err(|error| Failure::Said(format!("{}: {error}", file.display())))
+        all.map_err(|error| Failure::Message(format!("{}: {error}", file.display())))
     }
 
     fn write(&self) -> Result<(), Failure> {
-        let no_home = || Failure::Said("profiles need HOME or XDG_CONFIG_HOME".to_owned());
+        let no_home = || Failure::Message("profiles need HOME or XDG_CONFIG_HOME".to_owned());
         let file = Profiles::file().ok_or_else(no_home)?;
         let write = || -> io::Result<()> {
             std::fs::create_dir_all(file.with_file_name(""))?;
@@ -268,11 +268,11 @@ impl Profiles {
             std::fs::write(&next, serde_json::to_string_pretty(self)? + "\n")?;
             std::fs::rename(next, &file)
         };
-        write().map_err(|error| Failure::Said(format!("cannot write {}: {error}", file.display())))
+        write().map_err(|error| Failure::Message(format!("cannot write {}: {error}", file.display())))
     }
 
     fn get(&self, name: &str) -> Result<&Addresses, Failure> {
         let unknown = || format!("there is no profile {name}\n`klamm profile list` lists the profiles");
-        self.profiles.get(name).ok_or_else(|| Failure::Said(unknown()))
+        self.profiles.get(name).ok_or_else(|| Failure::Message(unknown()))
     }
 }

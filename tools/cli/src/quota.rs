@@ -114,7 +114,7 @@ pub async fn run(arguments: Quota) -> Result<(), Failure> {
             keys.retain(|key| quotas.is_empty() || quotas.iter().any(|named| **named == **key));
             if keys.is_empty() {
                 let message = "there is no such quota: `klamm quota list` lists them";
-                return Err(Failure::Said(message.to_owned()));
+                return Err(Failure::Message(message.to_owned()));
             }
             let remove = |key| OpData {
                 key,

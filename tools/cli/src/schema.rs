@@ -130,7 +130,7 @@ pub fn candidate(text: String, kind: Option<&str>, file: Option<&Path>) -> Schem
 
 impl From<RegistryError> for Failure {
     fn from(refusal: RegistryError) -> Failure {
-        Failure::Said(refusal.to_string())
+        Failure::Message(refusal.to_string())
     }
 }
 
@@ -172,7 +172,7 @@ pub async fn run(arguments: Schema) -> Result<(), Failure> {
                 println!("the schema is compatible");
                 return Ok(());
             }
-            Err(Failure::Said(complaints.join("\n")))
+            Err(Failure::Message(complaints.join("\n")))
         }
         Action::Compatibility { subject, set, unset } => {
             if set.is_some() || unset {

@@ -95,7 +95,7 @@ impl Seed {
     /// # Errors
     /// A message with the file's name, and the line if possible.
     pub fn read(file: &Path) -> Result<Seed, Failure> {
-        let wrong = |problem: String| Failure::Said(format!("{}: {problem}", file.display()));
+        let wrong = |problem: String| Failure::Message(format!("{}: {problem}", file.display()));
         let text = std::fs::File::open(file).and_then(text::read);
         let text = text.map_err(|error| wrong(error.to_string()))?;
         let mut seed = Seed::parse(text).map_err(wrong)?;
@@ -177,11 +177,12 @@ impl Seed {
             (Some(Value::String(text)), None) => text,
             (Some(value), None) => value.to_string(),
             (None, Some(file)) => crate::options::read_text(Some(file))?,
-            _ => return Err(Failure::Said("it needs either `schema` or `file`".to_owned())),
+            _ => return Err(Failure::Message("it needs either `schema` or `file`".to_owned())),
         };
         let mut candidate = crate::schema::candidate(text, schema.kind.as_deref(), file.as_deref());
         let references = schema.references.clone().map(serde_json::from_value).transpose();
-        candidate.references = references.map_err(|error| Failure::Said(format!("references: {error}")))?;
+        candidate.references =
+            references.map_err(|error| Failure::Message(format!("references: {error}")))?;
         let schemas = klamm_registry::Schemas::of(cluster.options().clone());
         schemas.register(&schema.subject, candidate).await?;
         Ok(())
@@ -201,7 +202,10 @@ impl Seed {
             .transpose()?;
         for (number, record) in (1..).zip(&self.records) {
             let send = async {
-                let record = self.record(record, codec.as_mut()).await.map_err(Failure::Said)?;
+                let record = self
+                    .record(record, codec.as_mut())
+                    .await
+                    .map_err(Failure::Message)?;
                 let topic = record.topic.clone();
                 if !producers.contains_key(&topic) {
                     let producer = TopicProducer::start(cluster, &topic, Compression::None).await;
@@ -209,7 +213,7 @@ impl Seed {
                 }
                 let producer = &producers[&topic];
                 producer.send(record).await.map_err(|error| match error {
-                    SendError::TooLarge => Failure::Said(format!("it {}", producer.size_problem())),
+                    SendError::TooLarge => Failure::Message(format!("it {}", producer.size_problem())),
                     SendError::NoPartition(error) => error.into(),
                     SendError::Failed(failure) => failure,
                 })
@@ -265,7 +269,7 @@ impl Seed {
     /// Prefixes an error with the file's name and a location in it.
     fn at(&self, location: String) -> impl FnOnce(Failure) -> Failure {
         move |failure| {
-            Failure::Said(format!(
+            Failure::Message(format!(
                 "{}: {location}: {}",
                 self.file.display(),
                 failure.in_words()
@@ -329,11 +333,11 @@ async fn run_sql(server: String, script: String) -> Result<(), Failure> {
         .lines()
         .map(|line| line.trim_start_matches("klamm: "))
         .collect();
-    Err(Failure::Said(lines.join("\n")))
+    Err(Failure::Message(lines.join("\n")))
 }
 
 fn missing(part: &str) -> Failure {
-    Failure::Said(format!(
+    Failure::Message(format!(
         "the seed needs {part}, and this binary was built without it"
     ))
 }

@@ -86,14 +86,14 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
     let is_web = |url: &hyper::Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.path() == "/";
     let url = server.trim_end_matches('/').parse().ok().filter(is_web);
     let url = url.ok_or_else(|| {
-        Failure::Said("--server: http://HOST:PORT or https://HOST:PORT is expected".to_owned())
+        Failure::Message("--server: http://HOST:PORT or https://HOST:PORT is expected".to_owned())
     })?;
     let password = arguments
         .user
         .map(|user| format!("Basic {}", BASE64.encode(user)));
     let mut session = Session {
         address: url.authority().map(ToString::to_string).unwrap_or_default(),
-        client: web::Client::of(&url, None).map_err(Failure::Said)?,
+        client: web::Client::of(&url, None).map_err(Failure::Message)?,
         login: password.or(arguments.token.map(|token| format!("Bearer {}", token.trim()))),
         format: arguments.output.format,
         settings: Map::new(),
@@ -147,7 +147,8 @@ impl Session {
     /// Runs the statements from a terminal. A statement may have several lines. The up arrow shows earlier ones, also of
     /// earlier shells.
     async fn run_shell(&mut self) -> Result<(), Failure> {
-        let message = |error: ReadlineError| Failure::Said(format!("the terminal cannot be used: {error}"));
+        let message =
+            |error: ReadlineError| Failure::Message(format!("the terminal cannot be used: {error}"));
         let config = Config::builder().max_history_size(HISTORY_MAX).map_err(message)?;
         let config = config.completion_type(CompletionType::List).build();
         let mut editor: Editor<Completions, DefaultHistory> = Editor::with_config(config).map_err(message)?;
@@ -226,7 +227,7 @@ impl Session {
             Ok(_) => format!("SQL at {} belongs to another cluster", self.address),
             Err(failure) => failure.in_words(),
         };
-        Err(Failure::Said(format!(
+        Err(Failure::Message(format!(
             "KLAMM_BOOTSTRAP is {bootstrap}, but {why}\nspecify its SQL server: --server http://HOST:PORT"
         )))
     }
@@ -241,12 +242,12 @@ impl Session {
     /// Runs the statements of a script up to its first mistake.
     async fn run_all(&mut self, text: &str) -> Result<(), Failure> {
         let statement_spans =
-            klamm_sql::script(text).map_err(|error| Failure::Said(with_error_marker(&error, text)))?;
+            klamm_sql::script(text).map_err(|error| Failure::Message(with_error_marker(&error, text)))?;
         self.has_noted_partial_run = false;
         let has_lines = text.trim_end().contains('\n');
         for (at, statement_span) in statement_spans.into_iter().enumerate() {
             self.run(statement_span.text).await.map_err(|failure| {
-                let Failure::Said(mut message) = failure else {
+                let Failure::Message(mut message) = failure else {
                     return failure;
                 };
                 if has_lines {
@@ -256,14 +257,14 @@ impl Session {
                 if at > 0 && !std::mem::replace(&mut self.has_noted_partial_run, true) {
                     message += PARTLY_RUN;
                 }
-                Failure::Said(message)
+                Failure::Message(message)
             })?;
         }
         Ok(())
     }
 
     async fn run_file(&mut self, file: &str) -> Result<(), Failure> {
-        let in_file = |message: String| Failure::Said(format!("{file}: {message}"));
+        let in_file = |message: String| Failure::Message(format!("{file}: {message}"));
         if self.depth == DEPTH_MAX {
             return Err(in_file(format!("scripts are nested more than {DEPTH_MAX} deep")));
         }
@@ -273,7 +274,7 @@ impl Session {
         let ran = Box::pin(self.run_all(&text)).await;
         self.depth -= 1;
         ran.map_err(|failure| match failure {
-            Failure::Said(message) => in_file(message),
+            Failure::Message(message) => in_file(message),
             failure => failure,
         })
     }
@@ -283,11 +284,11 @@ impl Session {
             return self.run_file(&file).await;
         }
         let intent = klamm_sql::intent(statement, &self.variables);
-        match intent.map_err(|error| Failure::Said(with_error_marker(&error, statement)))? {
+        match intent.map_err(|error| Failure::Message(with_error_marker(&error, statement)))? {
             StatementKind::Nothing => {}
             StatementKind::Property(name, value) => {
                 if let Some(warning) =
-                    klamm_sql::check_property(&name, value.as_deref()).map_err(Failure::Said)?
+                    klamm_sql::check_property(&name, value.as_deref()).map_err(Failure::Message)?
                 {
                     eprintln!("warning: {warning}");
                 }
@@ -325,7 +326,7 @@ impl Session {
         let mut table = RowTable::default();
         let mut warnings = Vec::new();
         let mut collecting_until = Some(Instant::now() + FIRST_ROWS_WITHIN);
-        let ended = 'answer: loop {
+        let ended = 'response: loop {
             let next = match collecting_until {
                 Some(deadline) => timeout_at(deadline, next_chunk(&mut body)).await.ok(),
                 None => Some(next_chunk(&mut body).await),
@@ -339,7 +340,7 @@ impl Session {
                 let text: Vec<u8> = received.drain(..=end).collect();
                 let line: Value = serde_json::from_slice(&text).unwrap_or_default();
                 if let Some(message) = line["message"].as_str() {
-                    break 'answer Err(Failure::Said(message.to_owned()));
+                    break 'response Err(Failure::Message(message.to_owned()));
                 }
                 if let Some(warning) = line["warning"].as_str() {
                     match line["isWaiting"] == true {
@@ -383,7 +384,7 @@ impl Session {
     async fn request_bytes(&self, path: &str, statement: &str) -> Result<Bytes, Failure> {
         let response = self.send(path, statement).await?.into_body().collect().await;
         let response =
-            response.map_err(|error| Failure::Said(format!("the response was interrupted: {error}")))?;
+            response.map_err(|error| Failure::Message(format!("the response was interrupted: {error}")))?;
         Ok(response.to_bytes())
     }
 
@@ -394,7 +395,7 @@ impl Session {
             let advice = advice.unwrap_or(
                 "start a broker with `klamm`, or specify the SQL server: --server http://HOST:PORT",
             );
-            Failure::Said(format!("no SQL at {}: {error}\n{advice}", self.address))
+            Failure::Message(format!("no SQL at {}: {error}\n{advice}", self.address))
         };
         let variables: BTreeMap<_, _> = self.variables.iter().collect();
         let body = json!({
@@ -424,7 +425,7 @@ impl Session {
         }
         let status = response.status();
         if status == hyper::StatusCode::UNAUTHORIZED {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "SQL at {}: {}",
                 self.address,
                 Failure::HTTP_LOGIN
@@ -437,7 +438,7 @@ impl Session {
             .map_err(|error| away(&error))?;
         let error_body: Value = serde_json::from_slice(&error_body.to_bytes()).unwrap_or_default();
         let message = error_body["message"].as_str();
-        Err(Failure::Said(message.map_or_else(
+        Err(Failure::Message(message.map_or_else(
             || format!("the server responds with {status}"),
             |message| with_error_marker(message, statement),
         )))
@@ -451,7 +452,7 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Failure> {
         _ = tokio::signal::ctrl_c() => None,
     };
     let frame = frame.transpose();
-    let frame = frame.map_err(|error| Failure::Said(format!("the response was interrupted: {error}")))?;
+    let frame = frame.map_err(|error| Failure::Message(format!("the response was interrupted: {error}")))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 

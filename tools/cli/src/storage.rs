@@ -62,7 +62,7 @@ pub async fn run(arguments: Storage) -> Result<(), Failure> {
         Some(Action::Verify { timeout }) => verify(&cluster, Duration::from_secs(timeout)).await?,
         Some(Action::TakeOver { execute: true }) => take_over(&cluster).await?,
         Some(Action::TakeOver { execute: false }) => {
-            return Err(Failure::Said(
+            return Err(Failure::Message(
                 "nothing was changed. With --execute, the other cluster can no longer write to the bucket, and this one \
                  deletes its backups as they expire. Restore what you need of them first"
                     .to_owned(),
@@ -105,16 +105,16 @@ fn request(step: i8) -> BackupRequest {
 
 /// Sends a request to the broker that makes the backups, if there is one.
 async fn ask(cluster: &Cluster, step: i8) -> Result<BackupResponse, Error> {
-    let any = checked(cluster.ask_any(&BackupRequest::default()).await?)?;
+    let any = checked(cluster.call_any(&BackupRequest::default()).await?)?;
     let request = request(step);
     match any.coordinator_id {
         ..0 if step == backup::DESCRIBE => Ok(any),
-        ..0 => checked(cluster.ask_any(&request).await?),
+        ..0 => checked(cluster.call_any(&request).await?),
         id => {
             if !cluster.metadata().brokers.contains_key(&id) {
                 cluster.refresh(Some(&[]), false).await?;
             }
-            checked(cluster.ask(id, &request).await?)
+            checked(cluster.call(id, &request).await?)
         }
     }
 }
@@ -137,14 +137,14 @@ async fn sync(cluster: &Cluster, timeout: Duration) -> Result<BackupResponse, Fa
                     Some(then) if state.finished > then.begun => return Ok(state),
                     Some(then)
                         if !state.refusal.is_empty()
-                            || (state.judged > then.begun && !state.defects.is_empty()) =>
+                            || (state.checked > then.begun && !state.defects.is_empty()) =>
                     {
                         reason = match state.refusal.is_empty() {
                             true => format!("the backup is incomplete:\n{}", listed(&state.defects, "\n")),
                             false => state.refusal.to_string(),
                         };
                         if std::mem::replace(&mut is_hopeless, true) {
-                            return Err(Failure::Said(reason));
+                            return Err(Failure::Message(reason));
                         }
                         wanted = None;
                         tokio::time::sleep(TIMEOUT.min(timeout)).await;
@@ -156,7 +156,7 @@ async fn sync(cluster: &Cluster, timeout: Duration) -> Result<BackupResponse, Fa
             Err(error) => return Err(error.into()),
         }
         if began.elapsed() >= timeout {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "no backup within {} s: {reason}",
                 timeout.as_secs()
             )));
@@ -183,7 +183,7 @@ async fn verify(cluster: &Cluster, timeout: Duration) -> Result<BackupResponse, 
             };
             return match lacks.is_empty() {
                 true => Ok(state),
-                false => Err(Failure::Said(format!(
+                false => Err(Failure::Message(format!(
                     "the backup {} cannot be fully restored:\n{}",
                     wanted.name,
                     listed(lacks, "\n")
@@ -193,7 +193,7 @@ async fn verify(cluster: &Cluster, timeout: Duration) -> Result<BackupResponse, 
         if began.elapsed() >= timeout {
             let reason = state.error_message.as_deref().unwrap_or("it is still being read");
             let seconds = timeout.as_secs();
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "the backup was not verified within {seconds} s: {reason}"
             )));
         }
@@ -206,15 +206,15 @@ async fn take_over(cluster: &Cluster) -> Result<BackupResponse, Failure> {
     const LIMIT: Duration = Duration::from_secs(90);
     cluster.refresh(Some(&[]), false).await?;
     let id = cluster.metadata().brokers.keys().copied().min();
-    let id = id.ok_or_else(|| Failure::Said("the cluster has no active broker".to_owned()))?;
+    let id = id.ok_or_else(|| Failure::Message("the cluster has no active broker".to_owned()))?;
     let (began, mut step) = (Instant::now(), backup::TAKE_OVER);
     loop {
-        let state = checked(cluster.ask(id, &request(step)).await?)?;
+        let state = checked(cluster.call(id, &request(step)).await?)?;
         if !state.is_taking_over {
             return Ok(state);
         }
         if began.elapsed() >= LIMIT {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "broker {id} has not written its mark to the bucket yet, and keeps retrying: see its log"
             )));
         }

@@ -81,18 +81,18 @@ pub async fn run(arguments: Table) -> Result<(), Failure> {
                 true => admin.accept_differences(&topic, within).await?,
                 false => admin.sync(&topic, within).await?,
             };
-            let table = synced.map_err(Failure::Said)?;
+            let table = synced.map_err(Failure::Message)?;
             sheet(std::slice::from_ref(&table), &BTreeSet::new()).show(format)?;
-            check(&table, max_rejects).map_err(Failure::Said)
+            check(&table, max_rejects).map_err(Failure::Message)
         }
         Action::Erase { topic, timeout } => {
             let erased = admin
                 .erase(&Str::from(topic), Duration::from_secs(timeout))
                 .await?;
-            Ok(erasure_sheet(&erased.map_err(Failure::Said)?).show(format)?)
+            Ok(erasure_sheet(&erased.map_err(Failure::Message)?).show(format)?)
         }
         Action::Forget { topic } => {
-            let none = || Failure::Said(format!("no deleted topic {topic} has left a table"));
+            let none = || Failure::Message(format!("no deleted topic {topic} has left a table"));
             admin
                 .forget(&Str::from(&*topic))
                 .await?

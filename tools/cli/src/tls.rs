@@ -98,7 +98,7 @@ const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca-key.pem";
 
 fn file_error(file: &Path, error: &io::Error) -> Failure {
-    Failure::Said(match error.kind() {
+    Failure::Message(match error.kind() {
         io::ErrorKind::AlreadyExists => format!(
             "{} already exists: remove it first, or choose another name",
             file.display()
@@ -108,7 +108,7 @@ fn file_error(file: &Path, error: &io::Error) -> Failure {
 }
 
 fn certificate_error(error: impl std::fmt::Display) -> Failure {
-    Failure::Said(format!("cannot generate a certificate: {error}"))
+    Failure::Message(format!("cannot generate a certificate: {error}"))
 }
 
 /// The authority in the directory; creates it if there is none.

@@ -162,7 +162,7 @@ async fn scrape(admin: &[String], user: Option<&(String, Secret)>) -> Result<Scr
         add(response, &mut problems);
     }
     match failed {
-        Some(error) if brokers.is_empty() => Err(Failure::Said(error)),
+        Some(error) if brokers.is_empty() => Err(Failure::Message(error)),
         _ => Ok(Scrape {
             at: Instant::now(),
             brokers,

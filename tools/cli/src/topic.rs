@@ -373,7 +373,7 @@ async fn delete_oldest(admin: &Admin, trim: Trim, format: Format) -> Result<(), 
     let targets = admin.targets(&topic_partitions, target).await?;
     // A mistyped offset must not empty a partition.
     if let Some(((topic, partition), end)) = targets.iter().find(|(_, to)| trim.before_offset > Some(**to)) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "{topic}-{partition} ends at offset {end}; nothing was deleted\n--partition chooses a partition, --all deletes all records"
         )));
     }

@@ -95,13 +95,15 @@ impl Unseen {
                 more => format!("not seen: {first} and {more} more: {cause}"),
             }
         };
-        Err(Failure::Said(Vec::from_iter(self.0.iter().map(line)).join("\n")))
+        Err(Failure::Message(
+            Vec::from_iter(self.0.iter().map(line)).join("\n"),
+        ))
     }
 
     /// Like [`Unseen::check`], for a command that may have another failure too.
     pub fn check_after(self, result: Result<(), Failure>) -> Result<(), Failure> {
         match (result, self.check()) {
-            (Err(first), Err(unseen)) => Err(Failure::Said(format!(
+            (Err(first), Err(unseen)) => Err(Failure::Message(format!(
                 "{}\n{}",
                 first.in_words(),
                 unseen.in_words()

@@ -65,7 +65,7 @@ pub async fn run(arguments: User) -> Result<(), Failure> {
                 .filter_map(|info| ScramHash::from_number(info.mechanism))
                 .collect();
             if hashes.is_empty() {
-                return Err(Failure::Said(format!("there is no user {name}")));
+                return Err(Failure::Message(format!("there is no user {name}")));
             }
             for hash in hashes {
                 admin.delete_password(&name, hash).await?;
@@ -90,7 +90,7 @@ fn password(name: &str) -> Result<Secret, Failure> {
     let line = Lines::new(io::stdin().lock()).next_line(usize::MAX)?;
     let line = text::decode(&line.unwrap_or_default())?;
     if line.is_empty() {
-        return Err(Failure::Said(
+        return Err(Failure::Message(
             "no password was given on standard input".to_owned(),
         ));
     }

@@ -87,7 +87,7 @@ impl RepairFetch {
                     offset.max(start).min(end)
                 };
                 match partition.read(from, end, LENT_BYTES, true) {
-                    Ok(LogRead::Job(job)) => (partition.io_queue, Work::Lend(caller.id, job)),
+                    Ok(LogRead::Job(job)) => (partition.io_queue, Work::ReadForRepair(caller.id, job)),
                     Ok(LogRead::Ready(read)) => {
                         return NextAction::respond(RepairRead(key, data).read(Some(read.records)));
                     }
@@ -99,7 +99,10 @@ impl RepairFetch {
                     .directory_in_repair(key)
                     .filter(|_| offset >= 0 && !is_probe) =>
             {
-                (*io_queue, Work::LendSound(caller.id, directory, offset))
+                (
+                    *io_queue,
+                    Work::ReadDamagedForRepair(caller.id, directory, offset),
+                )
             }
             _ => return NextAction::respond(RepairRead(key, data).read(None)),
         };

@@ -276,7 +276,7 @@ impl SplitFetch {
         match reply {
             // The home has refused the request, or is its only shard.
             Reply::Response(result) if self.opened.is_none() => {
-                steps.push(SplitterStep::Answer(self.sequence(), result));
+                steps.push(SplitterStep::Response(self.sequence(), result));
                 return true;
             }
             Reply::Response(Some(Outbound {
@@ -348,7 +348,7 @@ impl SplitFetch {
         }
         idle.remove(shard);
         if self.stage == SplitStage::Peeking {
-            self.ask(ShardSet::of(shard), idle, steps);
+            self.call(ShardSet::of(shard), idle, steps);
         }
     }
 
@@ -388,13 +388,13 @@ impl SplitFetch {
             Some(opened) => self.lacks_session |= peek.opened.session != opened.session,
             None => {
                 self.opened = Some(peek.opened);
-                self.ask(peek.opened.shards.without(self.peeked), idle, steps);
+                self.call(peek.opened.shards.without(self.peeked), idle, steps);
             }
         }
     }
 
     /// Sends their parts to those of these shards that are not idle, once the home shard has accepted the request.
-    fn ask(&mut self, shards: ShardSet, idle: &IdleShards, steps: &mut Vec<SplitterStep>) {
+    fn call(&mut self, shards: ShardSet, idle: &IdleShards, steps: &mut Vec<SplitterStep>) {
         let Some(opened) = self.opened else { return };
         for shard in shards.without(idle.shards()).iter() {
             self.awaited.insert(shard);
@@ -439,7 +439,7 @@ impl SplitFetch {
         if !self.is_due && (self.peeked_parts().map(bytes).sum::<usize>() as u64) < opened.min_bytes {
             self.parts.iter_mut().for_each(FetchPart::forget_files);
             // Idle shards may have changed while the job ran.
-            return self.ask(opened.shards.without(self.peeked), idle, steps);
+            return self.call(opened.shards.without(self.peeked), idle, steps);
         }
         let mut first = None;
         for (shard, position) in self.turns() {
@@ -543,6 +543,6 @@ impl SplitFetch {
             correlation_id: self.whole.header.correlation_id,
             response: response.into(),
         };
-        steps.push(SplitterStep::Answer(self.sequence(), Some(result)));
+        steps.push(SplitterStep::Response(self.sequence(), Some(result)));
     }
 }

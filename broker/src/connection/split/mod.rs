@@ -55,9 +55,9 @@ pub struct Splitter {
 #[allow(clippy::large_enum_variant, reason = "nearly all are requests or responses")]
 pub enum SplitterStep {
     /// Deliver this message to a shard, after the messages of earlier steps.
-    Visit(ShardId, ShardMessage),
+    ToShard(ShardId, ShardMessage),
     /// Send the response to the request with this sequence; `None` if it has none (acks=0).
-    Answer(u64, Option<Outbound>),
+    Response(u64, Option<Outbound>),
     /// The leaders of all shards have written their batches of this Produce.
     Written(u64),
 }
@@ -149,7 +149,7 @@ impl RequestEnvelope {
     }
 
     fn message(&self, shard: ShardId, command: ShardCommand) -> SplitterStep {
-        SplitterStep::Visit(shard, ShardMessage { id: self.id, command })
+        SplitterStep::ToShard(shard, ShardMessage { id: self.id, command })
     }
 }
 

@@ -101,7 +101,7 @@ impl SplitProduce {
             steps.extend(was_last.then_some(SplitterStep::Written(sequence)));
             return false;
         }
-        steps.push(SplitterStep::Answer(sequence, self.join()));
+        steps.push(SplitterStep::Response(sequence, self.join()));
         true
     }
 

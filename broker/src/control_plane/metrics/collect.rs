@@ -19,7 +19,7 @@ const STEP: usize = 512;
 
 impl ControlPlane {
     /// Adds the next step to a metrics snapshot. Returns whether more steps are needed.
-    pub fn survey(&self, snapshot: &mut MetricsSnapshot) -> bool {
+    pub fn collect_metrics(&self, snapshot: &mut MetricsSnapshot) -> bool {
         snapshot.next = match std::mem::take(&mut snapshot.next) {
             SnapshotCursor::BrokerState => {
                 self.collect_broker_state(snapshot);
@@ -74,7 +74,7 @@ impl ControlPlane {
         snapshot.changes = self.replicas.changes();
         snapshot.failed_isr_updates = self.replicas.failed_isr_updates();
         snapshot.damage = self.replicas.damage_counts();
-        snapshot.trouble = self.replicas.storage_health(&self.cx);
+        snapshot.storage_health = self.replicas.storage_health(&self.cx);
         snapshot.unsynced_age_ms = self.replicas.unsynced_age_ms(&self.cx);
         snapshot.topics_with_torn_transactions = self.coordinators.topics_with_torn_transactions(&self.cx);
         snapshot.topics_with_reused_offsets = self.replicas.topics_with_reused_offsets(&self.cx);

@@ -54,7 +54,7 @@ impl Shard {
         }
     }
 
-    /// Handles one event, and adds the results to `effects`. The driver has to queue their [`Effect::Lane`]s before the
+    /// Handles one event, and adds the results to `effects`. The driver has to queue their [`Effect::IoQueue`]s before the
     /// shard takes another event or is lent.
     ///
     /// # Panics
@@ -87,7 +87,7 @@ impl Shard {
             || self.requests.first_unappended(connection).is_some()
     }
 
-    /// Takes back the emptied list of an [`Effect::Lane`].
+    /// Takes back the emptied list of an [`Effect::IoQueue`].
     pub(crate) fn reuse(&mut self, io_queue: IoQueueId, emptied: Vec<IoJob>) {
         self.cx.reuse(io_queue, emptied);
     }
@@ -162,7 +162,7 @@ impl Shard {
         let earlier = effects.len();
         cx.drain(effects);
         for effect in &effects[earlier..] {
-            if let Effect::Lane(io_queue, jobs) = effect {
+            if let Effect::IoQueue(io_queue, jobs) = effect {
                 replicas.on_jobs(*io_queue, jobs);
             }
         }
@@ -172,21 +172,21 @@ impl Shard {
 fn on_event(serving: &mut ShardHandler<'_>, event: Event) {
     let (cx, replicas) = (&mut *serving.cx, &mut *serving.replicas);
     match event {
-        Event::Visit(message) => serving.on_message(message),
+        Event::ToShard(message) => serving.on_message(message),
         Event::Job(done) => serving.on_job(done),
         Event::Disconnected(id) => serving.disconnect(id),
-        Event::Lane(io_queue, mut dones) => {
+        Event::IoQueue(io_queue, mut dones) => {
             let for_control_plane = replicas.split_completions(&mut dones);
             for done in dones {
                 replicas.on_io_completion(cx, io_queue, done);
             }
             if !for_control_plane.is_empty() {
-                cx.pass(Event::Lane(io_queue, for_control_plane));
+                cx.pass(Event::IoQueue(io_queue, for_control_plane));
             }
         }
         Event::Reply(reply) => {
             if cx.replied(&reply).is_some() {
-                replicas.on_fetched(cx, reply.from, reply.answer);
+                replicas.on_fetched(cx, reply.from, reply.response);
             }
         }
         Event::Tick => {

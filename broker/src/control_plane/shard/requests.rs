@@ -330,8 +330,8 @@ impl ShardHandler<'_> {
         });
         match outbound {
             outbound if caller.is_part => self.reply(caller.id, Reply::Response(outbound)),
-            Some(outbound) => self.cx.push(Effect::Answer(caller.id.whole(), outbound)),
-            None => self.cx.push(Effect::NoAnswer(caller.id.whole())),
+            Some(outbound) => self.cx.push(Effect::Response(caller.id.whole(), outbound)),
+            None => self.cx.push(Effect::NoResponse(caller.id.whole())),
         }
     }
 

@@ -11,7 +11,7 @@ const GROUPS_PER_PAUSE_MS: usize = 50;
 
 impl GroupCoordinator {
     /// If groups or members have no memory left, removes the groups that the next expiry would remove anyway.
-    pub(super) fn make_room(&mut self, now: Now) {
+    pub(super) fn free_capacity(&mut self, now: Now) {
         if now.elapsed_ms < self.next_search_ms
             || !(self.memory.groups.is_full() || self.memory.members.is_full())
         {

@@ -73,7 +73,7 @@ pub struct GroupCoordinator {
     config: Arc<GroupCoordinatorConfig>,
     pub(in crate::coordinator) partitions: CoordinatorPartitions<GroupPartition>,
     pub(super) memory: GroupMemory,
-    /// The earliest time at which [`make_room`](Self::make_room) searches the groups again.
+    /// The earliest time at which [`free_capacity`](Self::make_room) searches the groups again.
     pub(super) next_search_ms: u64,
     topic_changes: TopicChanges,
     /// Topics of streams applications that could not be created.
@@ -213,7 +213,7 @@ impl GroupCoordinator {
             client_id,
             client_host,
         };
-        self.make_room(now);
+        self.free_capacity(now);
         if let Some(attempt) = JoinAttempt::from_request(&request)
             && let Ok(group_partition) = self.partitions.active(self.partition_of(attempt.group_id))
             && let Some(refusal) =

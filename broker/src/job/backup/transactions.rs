@@ -77,7 +77,7 @@ fn touched(
     bucket: &Arc<dyn Bucket>,
 ) -> Result<BTreeMap<Str, BTreeSet<LogKey>>, TierError> {
     let (mut log, mut found) = (log.clone(), BTreeMap::<Str, BTreeSet<LogKey>>::new());
-    log.pieces.retain(|chunk| chunk.end > from);
+    log.chunks.retain(|chunk| chunk.end > from);
     let mut reader = BackupReader::new(bucket, &image.cluster_id, (&log, &[]), from.max(log.start));
     while let Some(batches) = reader.read()? {
         for batch in batches.iter().filter(|batch| !batch.header().is_control()) {

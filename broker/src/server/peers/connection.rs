@@ -203,12 +203,12 @@ impl PeerConnection {
     }
 
     fn take_response(&mut self, frame: Bytes) -> Result<PeerReply, ConnectionError> {
-        self.machine.answered(&frame)?;
+        self.machine.on_response(&frame)?;
         let oldest = self.in_flight.front().expect("a response has a request");
         let response = oldest
             .call
             .request
-            .decode_answer(oldest.version.clone()?, frame)?;
+            .decode_response(oldest.version.clone()?, frame)?;
         let reply = oldest.call.reply(Ok(response));
         self.in_flight.pop_front();
         Ok(reply)

@@ -23,7 +23,7 @@ impl Session {
     /// Submits a request to the control plane, or adds it to those for the shards.
     pub(super) fn submit(&mut self, sequence: u64, inbound: Inbound, split: &mut SplitRequests) {
         // Chunks of a long request that have not begun still count here.
-        let is_counted_here = inbound.request.is_kept() || self.order.has_pieces(sequence);
+        let is_counted_here = inbound.request.is_kept() || self.order.has_chunks(sequence);
         let place = self.order.place(sequence).filter(|_| !is_counted_here);
         let driver = &self.shared.driver;
         let request = RequestId {

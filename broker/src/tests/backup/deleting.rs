@@ -20,7 +20,7 @@ fn trim(harness: &mut Harness, partition_index: i32, offset: i64) {
         }],
         timeout_ms: 1_000,
     };
-    let deleted = expect_response!(DeleteRecords, harness.ask(2, &request));
+    let deleted = expect_response!(DeleteRecords, harness.call(2, &request));
     assert_eq!(deleted.topics[0].partitions[0].low_watermark, offset);
 }
 

@@ -41,7 +41,7 @@ fn a_sync_uploads_again_whichever_object_is_lost_and_only_that_log() {
     sync(&mut harness);
     assert_eq!(records(&harness), 10);
     // Its chunk may have moved to another pack.
-    let chunks = |log: LogBackup| Vec::from_iter(log.pieces.iter().map(|chunk| (chunk.start, chunk.crc)));
+    let chunks = |log: LogBackup| Vec::from_iter(log.chunks.iter().map(|chunk| (chunk.start, chunk.crc)));
     assert_eq!(
         chunks(log_in(&names().pop().unwrap(), key(&harness, 1))),
         chunks(other)
@@ -133,7 +133,7 @@ fn no_sync_succeeds_while_the_tier_of_a_topic_lacks_an_object() {
     let begun = ask(&mut harness, backup::SYNC).begun;
     harness.pass_ms(100);
     let state = ask(&mut harness, backup::DESCRIBE);
-    assert!(state.finished <= begun && state.judged > begun, "{state:?}");
+    assert!(state.finished <= begun && state.checked > begun, "{state:?}");
     assert!(state.defects[0].contains(&name), "{state:?}");
     bucket().contents().objects.insert(name, content);
     sync(&mut harness);
@@ -150,7 +150,7 @@ fn a_partition_that_does_not_serve_is_left_out_with_its_last_records_and_older_b
     let begun = ask(&mut harness, backup::SYNC).begun;
     harness.pass_ms(RETENTION_MS + 5 * INTERVAL_MS);
     let state = ask(&mut harness, backup::DESCRIBE);
-    assert!(state.finished <= begun && state.judged > begun, "{state:?}");
+    assert!(state.finished <= begun && state.checked > begun, "{state:?}");
     assert!(
         state.defects[0].starts_with("partition 0 of t: it is left out"),
         "{state:?}"
@@ -228,7 +228,7 @@ fn older_backups_are_thinned_out_and_each_that_stays_is_whole() {
         (read(&kept[1], log).unwrap().len(), keys(&harness).len()),
         (12, 1)
     );
-    assert_eq!(objects("/packs/"), log_in(&kept[1], log).pieces.len() + 1);
+    assert_eq!(objects("/packs/"), log_in(&kept[1], log).chunks.len() + 1);
     assert_eq!(prune(48, kept[1].cut_ms + 1), kept[1..]);
     assert_eq!(read(&kept[1], log).unwrap().len(), 12);
 }
@@ -248,8 +248,8 @@ fn a_backup_names_the_transactions_since_the_last_one_that_had_the_partition() {
             key_type: 1,
             ..Default::default()
         };
-        harness.ask(2, &find);
-        harness.ask(2, &find);
+        harness.call(2, &find);
+        harness.call(2, &find);
         let producer = init(&mut harness);
         for step in 0..3 {
             match step {

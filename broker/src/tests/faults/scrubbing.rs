@@ -19,7 +19,7 @@ fn broker(partitions: i32) -> Harness {
 }
 
 fn write(harness: &mut Harness, partition: i32, bytes: usize) {
-    harness.ask(9, &produce(1, &[(partition, batch(&[&"v".repeat(bytes)]))]));
+    harness.call(9, &produce(1, &[(partition, batch(&[&"v".repeat(bytes)]))]));
 }
 
 /// The bytes that each step has checked in this time.
@@ -70,5 +70,5 @@ fn an_unreadable_sector_is_counted_and_takes_nothing_out_of_service() {
     harness.pass_ms(300);
     let damage = harness.state_machines.node.damage();
     assert_eq!((damage.damaged, damage.found, &harness.failed), (1, 1, &None));
-    assert_eq!(values(&fetched(harness.ask(12, &fetch(0, 0, 0)))), ["v"]);
+    assert_eq!(values(&fetched(harness.call(12, &fetch(0, 0, 0)))), ["v"]);
 }

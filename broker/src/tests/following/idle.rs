@@ -21,7 +21,7 @@ pub(super) fn create(harness: &mut Harness, topic: &'static str, partitions: i32
         broker_ids: replicas.to_vec(),
     });
     request.topics[0].assignments = assignments.collect();
-    let created = expect_response!(CreateTopics, harness.ask(7, &request));
+    let created = expect_response!(CreateTopics, harness.call(7, &request));
     assert_eq!(created.topics[0].error_code, ErrorCode::NONE);
 }
 

@@ -64,6 +64,6 @@ fn a_follower_on_a_fast_link_keeps_several_fetches_in_flight_only_after_a_batch_
         assert_eq!(in_flight, expected, "acks={acks}");
     }
 
-    let consumed = fetched(leader.ask(11, &fetch(0, 0, 1)));
+    let consumed = fetched(leader.call(11, &fetch(0, 0, 1)));
     assert_eq!(consumed.responses[0].partitions[0].preferred_read_replica, -1);
 }

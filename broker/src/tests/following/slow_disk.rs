@@ -116,7 +116,7 @@ fn follower(log_dirs: &str, is_pipelined: bool) -> (Harness, Leader) {
         broker_ids: vec![2, 1],
     };
     request.topics[0].assignments = (0..PARTITIONS as i32).map(assignment).collect();
-    let created = expect_response!(CreateTopics, harness.ask(7, &request));
+    let created = expect_response!(CreateTopics, harness.call(7, &request));
     assert_eq!(created.topics[0].error_code, ErrorCode::NONE);
     let bytes = batch(&[&"v".repeat(BATCH_BYTES)]).to_bytes();
     let mut batch = Batches::new(bytes).next().unwrap().unwrap();

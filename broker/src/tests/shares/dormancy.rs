@@ -19,12 +19,12 @@ fn harness_with_short_retention() -> Harness {
 
 fn has_metrics(harness: &Harness) -> bool {
     let mut snapshot = MetricsSnapshot::default();
-    while harness.state_machines.node.survey(&mut snapshot) {}
+    while harness.state_machines.node.collect_metrics(&mut snapshot) {}
     !snapshot.groups.is_empty()
 }
 
 fn is_listed(harness: &mut Harness) -> bool {
-    let response = expect_response!(ListGroups, harness.ask(4, &ListGroupsRequest::default()));
+    let response = expect_response!(ListGroups, harness.call(4, &ListGroupsRequest::default()));
     !response.groups.is_empty()
 }
 

@@ -19,7 +19,7 @@ fn describe(harness: &mut Harness, name: &str) -> DescribeConfigsResult {
         }],
         ..Default::default()
     };
-    expect_response!(DescribeConfigs, harness.ask(4, &request))
+    expect_response!(DescribeConfigs, harness.call(4, &request))
         .results
         .remove(0)
 }
@@ -238,7 +238,7 @@ fn a_group_that_starts_anew_has_no_incidents() {
                 }],
             }],
         };
-        harness.ask(0, &request);
+        harness.call(0, &request);
         assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 0, 1)]);
         assert_eq!(status(&mut harness, 0).dead, 0);
     }

@@ -70,7 +70,7 @@ fn after_unanswered_write(start_offset: i64) -> Vec<&'static str> {
         partition_index: 0,
         broker_ids: vec![2],
     }];
-    harness.ask(7, &request);
+    harness.call(7, &request);
     produce(&mut harness, &["work"]);
     let mut epoch = 0;
     let mut poll = |harness: &mut Harness, acknowledgements: &[Acknowledgement], ms, stores, start_offset| {

@@ -16,7 +16,7 @@ fn write(harness: &mut Harness, keys: impl IntoIterator<Item = i8>) {
         let value = (key > 0).then(|| vec![0; 100_000]);
         batch.append(harness.now.unix_ms, Some(&[key.unsigned_abs()]), value.as_deref());
         let records = Records::from(batch.finish().to_bytes());
-        let response = partitions_of(harness.ask(9, &produce(-1, &[(0, records)])));
+        let response = partitions_of(harness.call(9, &produce(-1, &[(0, records)])));
         assert_eq!(response[0].error_code, ErrorCode::NONE);
     }
 }
@@ -25,7 +25,7 @@ fn write(harness: &mut Harness, keys: impl IntoIterator<Item = i8>) {
 fn keys(harness: &mut Harness) -> Vec<i8> {
     let (mut next, end, mut keys) = (offset(harness, EARLIEST), offset(harness, -1), Vec::new());
     while next < end {
-        let mut response = fetched(harness.ask(11, &fetch(next, 500, 1)));
+        let mut response = fetched(harness.call(11, &fetch(next, 500, 1)));
         let records = response.responses[0].partitions.remove(0).records.unwrap();
         assert!(!records.is_empty(), "nothing at {next}");
         for batch in Batches::new(records.to_bytes()).map(Result::unwrap) {

@@ -9,7 +9,7 @@ use crate::job::JobKind;
 
 /// The numbers of the records that one Fetch gets.
 fn numbers_at(harness: &mut Harness, offset: i64) -> Vec<i64> {
-    let read = values(&fetched(harness.ask(11, &fetch(offset, 500, 1))));
+    let read = values(&fetched(harness.call(11, &fetch(offset, 500, 1))));
     read.iter().map(|value| value[..4].parse().unwrap()).collect()
 }
 
@@ -80,7 +80,7 @@ fn a_log_that_moves_to_another_disk_keeps_the_end_of_its_tier() {
             path: path.into(),
             topics,
         }];
-        harness.ask(2, &AlterReplicaLogDirsRequest { dirs });
+        harness.call(2, &AlterReplicaLogDirsRequest { dirs });
         harness.pass_ms(3_000);
         assert!(harness.names(path).contains(&"t-0".to_owned()), "{path}");
         assert_eq!(offsets(&mut harness), [0, 6, 8, 9]);
@@ -107,7 +107,7 @@ fn a_fetch_gets_several_tiered_partitions_and_only_its_first_batch_exceeds_its_l
             partition_max_bytes,
             ..Default::default()
         }));
-        let response = fetched(harness.ask(11, &request)).responses.remove(0).partitions;
+        let response = fetched(harness.call(11, &request)).responses.remove(0).partitions;
         Vec::from_iter(
             response
                 .iter()
@@ -185,7 +185,7 @@ fn a_slow_reader_of_more_partitions_than_the_cache_holds_downloads_each_block_on
             partition_max_bytes: 1 << 20,
             ..Default::default()
         }));
-        for topic in fetched(harness.ask(11, &request)).responses {
+        for topic in fetched(harness.call(11, &request)).responses {
             let read = topic
                 .partitions
                 .iter()
@@ -224,7 +224,7 @@ fn the_gaps_of_a_log_that_was_once_compacted_are_skipped_in_the_tier() {
         let value = format!("{number:04}{}", "x".repeat(300_000));
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(harness.now.unix_ms, Some(&[key]), Some(value.as_bytes()));
-        harness.ask(9, &produce(-1, &[(0, batch.finish().to_bytes().into())]));
+        harness.call(9, &produce(-1, &[(0, batch.finish().to_bytes().into())]));
     }
     harness.pass_ms(60_000);
     let tiered = [
@@ -243,7 +243,7 @@ fn the_gaps_of_a_log_that_was_once_compacted_are_skipped_in_the_tier() {
 fn a_reader_whose_object_is_deleted_during_its_download_goes_on_at_the_log_start() {
     let mut harness = two_objects();
     harness.hanging = Some(Vec::new());
-    assert!(values(&fetched(harness.ask(11, &fetch(0, 0, 1)))).is_empty());
+    assert!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))).is_empty());
     let download = harness.hanging.take();
     assert_eq!(delete_before(&mut harness, 2), 2);
     harness.pass_ms(SWEEP_MS);
@@ -260,7 +260,7 @@ fn the_tier_is_read_while_the_disk_is_full_and_grows_again_once_there_is_space()
     harness.disk.set_capacity(harness.disk.used());
     let mut batch = BatchBuilder::new(Compression::None);
     batch.append(harness.now.unix_ms, None, Some(&vec![0; 900_000]));
-    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch.finish().to_bytes().into())])));
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch.finish().to_bytes().into())])));
     assert_eq!(response[0].error_code, ErrorCode::KAFKA_STORAGE_ERROR);
     assert_eq!(read_all(&mut harness), Vec::from_iter(0..4));
     harness.disk.set_capacity(1 << 40);

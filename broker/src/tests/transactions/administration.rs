@@ -7,7 +7,7 @@ fn transactions_are_listed_by_state_producer_age_and_pattern() {
     let mut harness = broker();
     let producer = init(&mut harness);
     let mut listed = |request: ListTransactionsRequest| {
-        let response = expect_response!(ListTransactions, harness.ask(2, &request));
+        let response = expect_response!(ListTransactions, harness.call(2, &request));
         (
             response.error_code,
             response.transaction_states.len(),
@@ -61,7 +61,7 @@ fn an_administrator_ends_a_transaction_that_hangs_and_an_older_coordinator_does_
                 ..Default::default()
             }],
         };
-        let response = expect_response!(WriteTxnMarkers, harness.ask(1, &request));
+        let response = expect_response!(WriteTxnMarkers, harness.call(1, &request));
         response.markers[0].topics[0].partitions[0].error_code
     };
     assert_eq!(write(-1, 3, "t"), ErrorCode::INVALID_PRODUCER_EPOCH);
@@ -85,7 +85,7 @@ fn producers_are_described_of_partitions_that_are_there() {
             partition_indexes: vec![partition],
         };
         let request = DescribeProducersRequest { topics: vec![topic] };
-        let response = expect_response!(DescribeProducers, harness.ask(0, &request));
+        let response = expect_response!(DescribeProducers, harness.call(0, &request));
         response.topics[0].partitions[0].error_code
     };
     assert_eq!(describe("t", 0), ErrorCode::NONE);

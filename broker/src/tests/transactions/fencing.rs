@@ -158,7 +158,7 @@ fn an_unknown_epoch_is_refused_only_after_a_write() {
 
 /// Sends a request twice, and checks that the second response waits for the disk.
 fn waits_for_a_write<M: klamm_protocol::Message>(harness: &mut Harness, request: &M) {
-    harness.ask(3, request);
+    harness.call(3, request);
     harness.stall_io_queues();
     let retry = harness.send(3, request);
     assert!(!harness.responses.contains_key(&retry), "{}", M::SCHEMA.body.name);
@@ -175,7 +175,7 @@ fn an_id_is_refused_that_no_producer_can_have() {
             transaction_timeout_ms: timeout_ms,
             ..Default::default()
         };
-        let response = expect_response!(InitProducerId, harness.ask(4, &request));
+        let response = expect_response!(InitProducerId, harness.call(4, &request));
         (response.error_code, response.producer_id, response.producer_epoch)
     };
     assert_eq!(ask("", 1), (ErrorCode::INVALID_REQUEST, -1, -1));
@@ -192,7 +192,7 @@ fn an_id_is_refused_that_no_producer_can_have() {
                 producer_epoch,
                 ..Default::default()
             };
-            let response = expect_response!(InitProducerId, harness.ask(4, &request));
+            let response = expect_response!(InitProducerId, harness.call(4, &request));
             assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST);
         }
     }
@@ -208,7 +208,7 @@ fn init_producer_id_6_gets_a_response_without_two_phase_commit() {
             enable2_pc,
             ..Default::default()
         };
-        expect_response!(InitProducerId, harness.ask(6, &request)).error_code
+        expect_response!(InitProducerId, harness.call(6, &request)).error_code
     };
     assert_eq!(ask(false), ErrorCode::NONE);
     assert_eq!(ask(true), ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);

@@ -16,7 +16,7 @@ fn offsets_of_a_missing_partition_keep_their_own_error_if_the_producer_is_unknow
             partition_index: 9,
             ..Default::default()
         });
-    let response = expect_response!(TxnOffsetCommit, harness.ask(NEW.commit, &request));
+    let response = expect_response!(TxnOffsetCommit, harness.call(NEW.commit, &request));
     let codes: Vec<_> = response.topics[0]
         .partitions
         .iter()
@@ -77,7 +77,7 @@ fn offsets_of_a_transaction_count_once_it_is_committed() {
                     producer_epoch: producer.epoch,
                     group_id: "g".into(),
                 };
-                let added = expect_response!(AddOffsetsToTxn, harness.ask(3, &request));
+                let added = expect_response!(AddOffsetsToTxn, harness.call(3, &request));
                 assert_eq!(added.error_code, ErrorCode::NONE);
             }
             let before = committed_offset(&mut harness, false);

@@ -18,13 +18,13 @@ fn a_leader_that_is_alone_in_sync_syncs_its_markers() {
         partition_index: 0,
         broker_ids: vec![1, 2],
     }];
-    harness.ask(7, &request);
+    harness.call(7, &request);
     // Broker 2 sends no heartbeat, and leaves the ISR.
     harness.pass_ms(30_000);
     let mut request = transactional(0, batch(producer, 0, "row"));
     request.topic_data[0].name = "pair".into();
     assert_eq!(
-        partitions_of(harness.ask(NEW.produce, &request))[0].error_code,
+        partitions_of(harness.call(NEW.produce, &request))[0].error_code,
         ErrorCode::NONE
     );
     end(&mut harness, NEW, producer, true);
@@ -49,7 +49,7 @@ fn a_late_query_about_the_previous_transaction_aborts_nothing() {
             transactions: vec![query.into_entry()],
             ..Default::default()
         };
-        let response = expect_response!(AddPartitionsToTxn, harness.ask(4, &request));
+        let response = expect_response!(AddPartitionsToTxn, harness.call(4, &request));
         assert_eq!(
             outcome_in(&response.results_by_transaction[0]),
             Ok(Some(TransactionOutcome::PartitionLost))

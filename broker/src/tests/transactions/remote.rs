@@ -57,7 +57,7 @@ fn coordinator() -> Harness {
         broker_ids: vec![2],
     };
     request.topics[0].assignments = (0..3).map(assignment).collect();
-    let created = expect_response!(CreateTopics, harness.ask(7, &request));
+    let created = expect_response!(CreateTopics, harness.call(7, &request));
     assert_eq!(created.topics[0].error_code, ErrorCode::NONE);
     harness
 }
@@ -69,7 +69,7 @@ fn commit(harness: &mut Harness, id: &'static str) -> i64 {
         transaction_timeout_ms: 60_000,
         ..Default::default()
     };
-    let producer = expect_response!(InitProducerId, harness.ask(4, &init));
+    let producer = expect_response!(InitProducerId, harness.call(4, &init));
     let add = AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: id.into(),
         v3_and_below_producer_id: producer.producer_id,
@@ -80,7 +80,7 @@ fn commit(harness: &mut Harness, id: &'static str) -> i64 {
         }],
         ..Default::default()
     };
-    harness.ask(3, &add);
+    harness.call(3, &add);
     let end = EndTxnRequest {
         transactional_id: id.into(),
         producer_id: producer.producer_id,
@@ -88,7 +88,7 @@ fn commit(harness: &mut Harness, id: &'static str) -> i64 {
         committed: true,
     };
     assert_eq!(
-        expect_response!(EndTxn, harness.ask(3, &end)).error_code,
+        expect_response!(EndTxn, harness.call(3, &end)).error_code,
         ErrorCode::NONE
     );
     producer.producer_id
@@ -211,7 +211,7 @@ fn leader() -> (Harness, &'static str) {
             key_type: 1,
             ..Default::default()
         };
-        expect_response!(FindCoordinator, harness.ask(2, &request)).node_id == 2
+        expect_response!(FindCoordinator, harness.call(2, &request)).node_id == 2
     };
     let id = "a b c d e f g h i j k l".split(' ').find(is_remote).unwrap();
     (harness, id)

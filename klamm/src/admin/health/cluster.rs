@@ -221,7 +221,7 @@ impl PeerHealth {
             for url in urls {
                 let (peers, query) = (Arc::clone(&self.peers), query.clone());
                 requests.spawn(async move {
-                    let report = timeout(PEER_TIMEOUT, peers.ask(&url, &query)).await;
+                    let report = timeout(PEER_TIMEOUT, peers.call(&url, &query)).await;
                     (
                         url,
                         report.unwrap_or_else(|_| Err("it does not respond".to_owned())),
@@ -242,7 +242,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 impl AdminPeers {
-    async fn ask(&self, url: &str, query: &str) -> Result<HealthReport, String> {
+    async fn call(&self, url: &str, query: &str) -> Result<HealthReport, String> {
         let mut trusted = None;
         if url.starts_with("https") {
             let files = self.trusted.clone();

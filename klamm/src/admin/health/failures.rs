@@ -13,7 +13,7 @@ pub(crate) fn report_problems(
     snapshot: &MetricsSnapshot,
     report: &mut dyn FnMut(&'static str, String, &'static str),
 ) {
-    let fault = &snapshot.trouble;
+    let fault = &snapshot.storage_health;
     for dir in &fault.stalled {
         report(
             "KlammLogDirStalled",

@@ -73,7 +73,7 @@ pub fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Problem> {
             keeps_clients_out: name == "KlammNotRegistered",
         });
     };
-    let snapshot = &figures.survey;
+    let snapshot = &figures.snapshot;
     if !snapshot.is_registered {
         let (what, advice) = match snapshot.is_only_controller {
             true => (
@@ -226,22 +226,17 @@ fn check_tier(snapshot: &MetricsSnapshot, report: ReportProblem<'_>) {
     if let Some(backup) = &snapshot.backup
         && backup.lag_ms > backup.interval_ms.saturating_add(UPLOAD_MS_MAX)
     {
-        let trouble = backup.trouble.as_deref().filter(|_| !snapshot.lacks_names);
-        let trouble = trouble
-            .map(|trouble| format!(", and {trouble}"))
-            .unwrap_or_default();
+        let cause = backup.problem.as_deref().filter(|_| !snapshot.lacks_names);
+        let cause = cause.map(|cause| format!(", and {cause}")).unwrap_or_default();
         report(
             "KlammBackupBehind",
-            format!(
-                "The backup is {} minutes behind{trouble}.",
-                backup.lag_ms / 60_000
-            ),
+            format!("The backup is {} minutes behind{cause}.", backup.lag_ms / 60_000),
             "`klamm storage` says why. A backup needs the store and the controller.",
         );
     } else if let Some(fault) = snapshot
         .backup
         .as_ref()
-        .and_then(|backup| backup.trouble.as_deref())
+        .and_then(|backup| backup.problem.as_deref())
     {
         let fault = if snapshot.lacks_names {
             "the log says what"
@@ -405,7 +400,7 @@ fn check_connections(figures: &BrokerMetrics, report: ReportProblem<'_>) {
 }
 
 fn check_clients(figures: &BrokerMetrics, report: ReportProblem<'_>) {
-    let snapshot = &figures.survey;
+    let snapshot = &figures.snapshot;
     let hangs = |since_ms: i64| figures.now_ms - since_ms > figures.transaction_ms_max + TRANSACTION_GRACE_MS;
     if let Some(began_ms) = snapshot.oldest_transaction_ms()
         && hangs(began_ms)
@@ -497,8 +492,8 @@ mod tests {
             transaction_ms_max: 900_000,
             ..BrokerMetrics::default()
         };
-        figures.survey.is_registered = true;
-        figures.survey.has_controller = true;
+        figures.snapshot.is_registered = true;
+        figures.snapshot.has_controller = true;
         figures
     }
 
@@ -546,8 +541,8 @@ mod tests {
             (klamm_storage::tier::not_owner_message("id"), true),
             ("it is down".to_owned(), false),
         ] {
-            figures.survey.tier.get_or_insert_default().failure = Some(failure);
-            figures.survey.bucket_has_other_owner = can_read;
+            figures.snapshot.tier.get_or_insert_default().failure = Some(failure);
+            figures.snapshot.bucket_has_other_owner = can_read;
             let problem = problems(&figures, &[]).remove(0);
             assert_eq!(
                 problem.advice.contains("cannot be read"),
@@ -561,20 +556,20 @@ mod tests {
     fn every_problem_has_an_alert_of_its_name() {
         let mut figures = healthy();
         assert_eq!(names(&figures), [""; 0]);
-        figures.survey.is_registered = false;
+        figures.snapshot.is_registered = false;
         let states = [
             (DirState::Failed, 0),
             (DirState::Full, 0),
             (DirState::Good, 1 << 30),
         ];
-        figures.survey.dirs = states.map(|(state, free)| dir(state, free)).into();
-        figures.survey.transactions.oldest_ms = Some(NOW_MS - 961_000);
-        figures.survey.groups = vec![group(1, 360_000)];
+        figures.snapshot.dirs = states.map(|(state, free)| dir(state, free)).into();
+        figures.snapshot.transactions.oldest_ms = Some(NOW_MS - 961_000);
+        figures.snapshot.groups = vec![group(1, 360_000)];
         figures.certificates = vec![("SSL".to_owned(), NOW_MS + 86_400_000)];
         let mut keys = klamm_security::tls::KeyStatus::unusable("SSL", "it is damaged".to_owned());
         keys.authority_ends_ms = Some(NOW_MS - 1);
-        figures.survey.keys = vec![keys];
-        figures.survey.damage.damaged = 1;
+        figures.snapshot.keys = vec![keys];
+        figures.snapshot.damage.damaged = 1;
         let found = names(&figures);
         let expected = [
             "KlammNotRegistered",
@@ -606,14 +601,14 @@ mod tests {
     fn state_is_reported_well_before_its_share_of_the_memory_is_full() {
         use klamm_broker::control_plane::metrics::StateUsage;
         let mut figures = healthy();
-        figures.survey.state_usage = vec![
+        figures.snapshot.state_usage = vec![
             StateUsage::new("groups", 70, Some(100)),
             StateUsage::new("partitions", 1 << 40, None),
         ];
         assert_eq!(names(&figures), [""; 0]);
-        figures.survey.state_usage[0].used_bytes = 80;
-        figures.survey.forgets_recent_producers = true;
-        figures.survey.forgets_recent_transactional_ids = true;
+        figures.snapshot.state_usage[0].used_bytes = 80;
+        figures.snapshot.forgets_recent_producers = true;
+        figures.snapshot.forgets_recent_transactional_ids = true;
         let expected = [
             "KlammStateNearlyFull",
             "KlammTransactionalIdsForgotten",
@@ -626,13 +621,13 @@ mod tests {
     #[test]
     fn every_problem_of_a_cluster_has_an_alert_of_its_name() {
         let mut figures = healthy();
-        figures.survey.has_controller = false;
-        (figures.survey.brokers, figures.survey.active_brokers) = (3, 2);
-        figures.survey.leaderless = 1;
-        figures.survey.unreplicated = vec!["t".into()];
-        figures.survey.lacking_rack = 2;
-        figures.survey.lacking_rack_names = vec!["t-1".into()];
-        figures.survey.topics = vec![TopicMetrics {
+        figures.snapshot.has_controller = false;
+        (figures.snapshot.brokers, figures.snapshot.active_brokers) = (3, 2);
+        figures.snapshot.leaderless = 1;
+        figures.snapshot.unreplicated = vec!["t".into()];
+        figures.snapshot.lacking_rack = 2;
+        figures.snapshot.lacking_rack_names = vec!["t-1".into()];
+        figures.snapshot.topics = vec![TopicMetrics {
             under_min_isr: 1,
             under_replicated: 1,
             ..TopicMetrics::default()
@@ -657,16 +652,16 @@ mod tests {
     fn every_accident_has_an_alert_of_its_name_and_says_what_it_has_hit() {
         use klamm_storage::log_dir::losses::{LossKind, LossNote};
         let mut figures = healthy();
-        let snapshot = &mut figures.survey;
-        snapshot.trouble.stalled = vec!["/slow".into()];
-        snapshot.trouble.is_unreachable = true;
-        snapshot.trouble.refusing = (1, vec!["orders-1".to_owned()]);
+        let snapshot = &mut figures.snapshot;
+        snapshot.storage_health.stalled = vec!["/slow".into()];
+        snapshot.storage_health.is_unreachable = true;
+        snapshot.storage_health.refusing = (1, vec!["orders-1".to_owned()]);
         snapshot.stuck_replicas = [(klamm_protocol::ids::BrokerId(2), 5)].into();
         snapshot.topics_with_torn_transactions = 4;
         snapshot.topics_with_reused_offsets = vec!["orders".into()];
         snapshot.unsynced_age_ms = Some(90_000);
         let note = LossNote::new("/data/orders-2".as_ref(), LossKind::Missing, 5..10, NOW_MS);
-        snapshot.trouble.losses = vec![("/data".into(), note)];
+        snapshot.storage_health.losses = vec![("/data".into(), note)];
         (snapshot.leaderless, snapshot.awaited) = (2, [klamm_protocol::ids::BrokerId(3)].into());
         let expected = [
             ("KlammLogDirStalled", "/slow"),
@@ -683,7 +678,7 @@ mod tests {
         for (problem, (name, named)) in problems(&figures, &[]).iter().zip(expected) {
             assert!(has_alert(name) && problem.what.contains(named), "{problem:?}");
         }
-        figures.survey.forget_names();
+        figures.snapshot.forget_names();
         assert!(
             problems(&figures, &[])
                 .iter()
@@ -724,13 +719,13 @@ mod tests {
     #[test]
     fn only_a_broker_that_serves_no_client_keeps_clients_out() {
         let mut figures = healthy();
-        figures.survey.dirs = vec![dir(DirState::Failed, 0)];
+        figures.snapshot.dirs = vec![dir(DirState::Failed, 0)];
         assert!(
             problems(&figures, &[])
                 .iter()
                 .all(|problem| !problem.keeps_clients_out)
         );
-        figures.survey.is_registered = false;
+        figures.snapshot.is_registered = false;
         assert!(
             problems(&figures, &[])
                 .iter()
@@ -741,13 +736,13 @@ mod tests {
     #[test]
     fn no_problem_has_a_name_that_the_snapshot_hides() {
         let mut figures = healthy();
-        figures.survey.groups = vec![group(1, 360_000)];
-        figures.survey.held_back = Some(HeldBackPartition {
+        figures.snapshot.groups = vec![group(1, 360_000)];
+        figures.snapshot.held_back = Some(HeldBackPartition {
             topic: "hidden".into(),
             partition: 0,
             since_ms: NOW_MS - 961_000,
         });
-        figures.survey.forget_names();
+        figures.snapshot.forget_names();
         assert_eq!(names(&figures), ["KlammTransactionStuck", "KlammNamesHidden"]);
         assert!(!problems(&figures, &[])[0].what.contains("hidden"));
     }
@@ -755,7 +750,7 @@ mod tests {
     #[test]
     fn the_groups_behind_the_worst_one_are_counted() {
         let mut figures = healthy();
-        figures.survey.groups = vec![
+        figures.snapshot.groups = vec![
             group(1, 360_000),
             group(1, 900_000),
             group(1, 400_000),
@@ -770,7 +765,7 @@ mod tests {
     fn a_long_list_of_problems_says_how_many_it_leaves_out() {
         for (queues, last) in [(21, "The queue of"), (300, "280 more problems")] {
             let mut figures = healthy();
-            figures.survey.unknown_queues = vec!["g".into(); queues];
+            figures.snapshot.unknown_queues = vec!["g".into(); queues];
             let found = problems(&figures, &[]);
             assert_eq!(found.len(), LISTED_MAX + 1);
             assert!(found[LISTED_MAX].what.starts_with(last), "{found:?}");
@@ -781,7 +776,7 @@ mod tests {
     #[test]
     fn a_group_without_members_has_no_lag_problem() {
         let mut figures = healthy();
-        figures.survey.groups = vec![group(0, 360_000)];
+        figures.snapshot.groups = vec![group(0, 360_000)];
         assert_eq!(names(&figures), [""; 0]);
     }
 }

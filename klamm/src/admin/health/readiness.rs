@@ -52,7 +52,7 @@ async fn get_in_sync(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
-    let snapshot = observer.figures().await.survey;
+    let snapshot = observer.figures().await.snapshot;
     let is_ready = latch.is_ready(&snapshot);
     let agent = headers.get(header::USER_AGENT);
     let is_probe = query.as_deref() == Some("probe=readiness")
@@ -80,7 +80,7 @@ async fn get_in_sync(
 /// Why no node may stop now.
 async fn stop_refusal(observer: &Observer, voters: &VoterWatch) -> Option<String> {
     let asked = Instant::now();
-    let voters = voters.ask().await;
+    let voters = voters.call().await;
     let (config, image) = (observer.standing().0, observer.image());
     let state = cluster_state(&config, &image, voters, asked.elapsed());
     state
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn snapshot(is_registered: bool, behind: usize, state: DirState) -> MetricsSnapshot {
-        let mut snapshot = BrokerMetrics::default().survey;
+        let mut snapshot = BrokerMetrics::default().snapshot;
         snapshot.is_registered = is_registered;
         snapshot.topics = vec![TopicMetrics {
             behind,

@@ -98,7 +98,7 @@ pub async fn watch(observer: Observer, config: Arc<BrokerConfig>) {
         return;
     }
     // Until then, the metadata may still have a user's earlier password.
-    while !observer.figures().await.survey.is_registered {
+    while !observer.figures().await.snapshot.is_registered {
         tokio::time::sleep(REGISTRATION_INTERVAL).await;
     }
     loop {

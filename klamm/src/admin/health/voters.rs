@@ -34,7 +34,7 @@ impl VoterWatch {
     }
 
     /// The states of this moment. With the response, this node has all metadata that the controller had.
-    pub async fn ask(&self) -> Option<VoterStates> {
+    pub async fn call(&self) -> Option<VoterStates> {
         let own = self.observer.standing().0.node_id;
         if self
             .observer
@@ -62,7 +62,7 @@ impl VoterWatch {
 
     /// The states of this moment, or else recent ones.
     pub async fn recent(&self) -> VoterKnowledge {
-        let asked = self.ask().await;
+        let asked = self.call().await;
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(states) = asked {
             *latest = Some((Instant::now(), states));

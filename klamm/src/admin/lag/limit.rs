@@ -16,7 +16,7 @@ pub fn is_behind(group: &GroupMetrics, lag: &GroupLag, now_ms: i64) -> bool {
 
 /// How many groups have such a lag.
 pub fn groups_behind(figures: &BrokerMetrics) -> usize {
-    let groups = figures.survey.groups.iter();
+    let groups = figures.snapshot.groups.iter();
     groups
         .filter(|group| group.lags.iter().any(|lag| is_behind(group, lag, figures.now_ms)))
         .count()

@@ -1,6 +1,6 @@
 //! Computes the lag of groups in partitions that other brokers lead, by querying those brokers through Kafka's
-//! protocol: first for the ends of all partitions, then for as many timestamps as the limits allow. `lag_ages` chooses
-//! those, and `share_lag` adds the share groups.
+//! protocol: first for the ends of all partitions, then for as many timestamps as the limits allow. `ages` chooses
+//! those, and `share_groups` adds the share groups.
 //!
 //! The snapshot counts each partition whose end or timestamp stays unknown. The lag is then a lower bound.
 
@@ -77,7 +77,7 @@ impl OtherBrokers {
     /// Adds the lag in the partitions of other brokers, that of share groups, and the ages that this broker's own logs
     /// have not given. Notes what retention has deleted before a group has read it.
     pub async fn complete(&self, figures: &mut BrokerMetrics, image: &MetadataImage) {
-        let snapshot = &mut figures.survey;
+        let snapshot = &mut figures.snapshot;
         let mut offsets = snapshot.take_elsewhere();
         let undated = snapshot.take_undated();
         let is_needed = !offsets.is_empty() || !undated.is_empty() || share_groups(snapshot).next().is_some();
@@ -289,7 +289,7 @@ async fn list_offsets(
         topics: topics.collect(),
         ..Default::default()
     };
-    let Ok(Ok(response)) = timeout(time_limit, cluster.ask(leader, &request)).await else {
+    let Ok(Ok(response)) = timeout(time_limit, cluster.call(leader, &request)).await else {
         return offsets;
     };
     for topic in response.topics {

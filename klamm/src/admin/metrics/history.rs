@@ -93,8 +93,8 @@ async fn sample(history: History, sources: Sources) {
 
 impl HistoryState {
     fn take(&mut self, figures: &BrokerMetrics) {
-        let (now_ms, moved) = (figures.now_ms, &figures.survey.moved);
-        let groups = figures.survey.groups.iter();
+        let (now_ms, moved) = (figures.now_ms, &figures.snapshot.moved);
+        let groups = figures.snapshot.groups.iter();
         let mut lags: Vec<(u64, &Str)> = groups
             .map(|group| (group.lags.iter().map(|lag| lag.records).sum(), &group.id))
             .collect();
@@ -166,7 +166,7 @@ mod tests {
                 now_ms: i64::try_from(n).unwrap(),
                 ..BrokerMetrics::default()
             };
-            figures.survey.moved.produced_records = 7;
+            figures.snapshot.moved.produced_records = 7;
             inner.take(&figures);
         }
         assert_eq!(inner.samples.len(), SAMPLES_MAX);

@@ -46,11 +46,11 @@ impl Collector for KafkaNames {
         let figures = &self.figures;
         let mut out = MetricWriter(encoder);
         #[cfg(feature = "connect")]
-        if !figures.survey.lacks_names {
+        if !figures.snapshot.lacks_names {
             out.connect_tasks()?;
         }
         let (topics, _) = topics_and_lags(figures);
-        let all = figures.survey.moved;
+        let all = figures.snapshot.moved;
 
         // As in Kafka, the series without a topic is the sum of all.
         let moved = |all: u64, of: fn(&TopicMetrics) -> u64| {
@@ -68,7 +68,7 @@ impl Collector for KafkaNames {
         out.counters(&name("bytesout"), HELP, bytes)?;
         let requests = |api| {
             let of_api = figures
-                .answered
+                .latencies
                 .iter()
                 .filter(move |api_stats| api_stats.api == api);
             of_api.flat_map(|api_stats| api_stats.within).sum::<u64>()
@@ -90,18 +90,18 @@ impl Collector for KafkaNames {
             let series = [(Vec::new(), count), (vec![("topic", "(all)")], count)];
             out.counters(&name(metric), HELP, series)?;
         }
-        let (produced, fetched) = figures.survey.converted;
+        let (produced, fetched) = figures.snapshot.converted;
         out.counter(&name("producemessageconversions"), HELP, produced.records)?;
         out.counter(&name("fetchmessageconversions"), HELP, fetched.records)?;
 
-        let each = figures.answered.iter();
+        let each = figures.latencies.iter();
         let each = each.map(|api_stats| ([("request", api_stats.api)], api_stats.within.iter().sum::<u64>()));
         out.counters("kafka_network_requestmetrics_requests", HELP, each)?;
         let errors = figures.errors.iter();
         let errors = errors.map(|errors| ([("request", errors.api), ("error", errors.error)], errors.count));
         out.counters("kafka_network_requestmetrics_errors", HELP, errors)?;
 
-        let all = &figures.survey.topics;
+        let all = &figures.snapshot.topics;
         let partitions: usize = all.iter().map(|topic| topic.partitions).sum();
         out.gauge("kafka_server_replicamanager_partitioncount", HELP, partitions)?;
         let offline: usize = all.iter().map(|topic| topic.out_of_service).sum();
@@ -119,17 +119,21 @@ impl Collector for KafkaNames {
             HELP,
             sum(|topic| topic.under_min_isr),
         )?;
-        out.counter(&name("isrshrinks"), HELP, figures.survey.changes.isr_shrinks)?;
-        out.counter(&name("isrexpands"), HELP, figures.survey.changes.isr_expansions)?;
-        out.counter(&name("failedisrupdates"), HELP, figures.survey.failed_isr_updates)?;
-        let active = i64::from(figures.survey.is_controller);
+        out.counter(&name("isrshrinks"), HELP, figures.snapshot.changes.isr_shrinks)?;
+        out.counter(&name("isrexpands"), HELP, figures.snapshot.changes.isr_expansions)?;
+        out.counter(
+            &name("failedisrupdates"),
+            HELP,
+            figures.snapshot.failed_isr_updates,
+        )?;
+        let active = i64::from(figures.snapshot.is_controller);
         out.gauge(
             "kafka_controller_kafkacontroller_activecontrollercount",
             HELP,
             active,
         )?;
         let brokers = figures
-            .survey
+            .snapshot
             .image()
             .into_iter()
             .flat_map(|image| image.brokers());
@@ -138,12 +142,12 @@ impl Collector for KafkaNames {
             HELP,
             brokers.filter(|broker| broker.fenced).count(),
         )?;
-        let leaderless = figures.survey.leaderless;
+        let leaderless = figures.snapshot.leaderless;
         out.gauge(
             "kafka_controller_kafkacontroller_offlinepartitionscount",
             HELP,
             // As in Kafka, only the active controller counts them.
-            if figures.survey.is_controller {
+            if figures.snapshot.is_controller {
                 leaderless
             } else {
                 0
@@ -193,7 +197,7 @@ fn labels((topic, partition): &TopicPartition) -> Labels {
 
 impl KafkaNames {
     fn node(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
-        let snapshot = &self.figures.survey;
+        let snapshot = &self.figures.snapshot;
         let unclean = snapshot.changes.unclean_elections;
         out.counter(
             "kafka_controller_controllerstats_uncleanleaderelections",
@@ -306,7 +310,7 @@ impl KafkaNames {
             }
         }
         out.gauges("kafka_consumergroup_current_offset", HELP, offsets)?;
-        let snapshot = &self.figures.survey;
+        let snapshot = &self.figures.snapshot;
         let (_, reported) = topics_and_lags(&self.figures);
         let mut sums = Vec::new();
         for &(group, lag) in &reported {

@@ -104,10 +104,10 @@ impl Collector for MetricsCollector {
             out.clients(figures)?;
             out.reports(figures)?;
             out.groups(figures)?;
-            super::queues::write_metrics(&figures.survey, &mut out)?;
+            super::queues::write_metrics(&figures.snapshot, &mut out)?;
             #[cfg(feature = "tables")]
             super::tables::metrics(
-                !figures.survey.lacks_names,
+                !figures.snapshot.lacks_names,
                 figures.now_ms,
                 &mut |name, help, series| out.gauges(name, help, series),
             )?;
@@ -130,7 +130,7 @@ impl Collector for MetricsCollector {
 
 /// The topics, and the lags of groups, that have series of their own. Those without a name have none.
 pub fn topics_and_lags(figures: &BrokerMetrics) -> (Vec<&TopicMetrics>, Vec<(&GroupMetrics, &GroupLag)>) {
-    let mut topics: Vec<&TopicMetrics> = figures.survey.topics.iter().collect();
+    let mut topics: Vec<&TopicMetrics> = figures.snapshot.topics.iter().collect();
     topics.retain(|topic| !topic.name.is_empty());
     if topics.len() > SERIES_MAX {
         let weight = |topic: &&TopicMetrics| {
@@ -140,7 +140,7 @@ pub fn topics_and_lags(figures: &BrokerMetrics) -> (Vec<&TopicMetrics>, Vec<(&Gr
         topics.select_nth_unstable_by_key(SERIES_MAX, weight);
         topics.truncate(SERIES_MAX);
     }
-    let groups = figures.survey.groups.iter();
+    let groups = figures.snapshot.groups.iter();
     let lags = groups.flat_map(|group| group.lags.iter().map(move |lag| (group, lag)));
     let mut lags: Vec<(&GroupMetrics, &GroupLag)> = lags.filter(|(_, lag)| !lag.topic.is_empty()).collect();
     if lags.len() > SERIES_MAX {
@@ -203,7 +203,7 @@ impl MetricWriter<'_> {
     }
 
     fn broker(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let snapshot = &figures.survey;
+        let snapshot = &figures.snapshot;
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         self.gauges(
             "klamm_build_info",
@@ -250,7 +250,7 @@ impl MetricWriter<'_> {
     }
 
     fn topics(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let (snapshot, topics) = (&figures.survey, &figures.survey.topics);
+        let (snapshot, topics) = (&figures.snapshot, &figures.snapshot.topics);
         let help = "Topics with a replica on this broker.";
         self.gauge("klamm_topics", help, topics.len())?;
         let partitions: usize = topics.iter().map(|topic| topic.partitions).sum();
@@ -270,7 +270,7 @@ impl MetricWriter<'_> {
         self.counter("klamm_log_damage_found", help, snapshot.damage.found)?;
         let help = "Times that a damaged log was repaired.";
         self.counter("klamm_log_repairs", help, snapshot.damage.repaired)?;
-        let fault = &snapshot.trouble;
+        let fault = &snapshot.storage_health;
         let help = "Logs that lacked files when they were opened, and had other replicas to copy them from.";
         self.counter("klamm_logs_found_incomplete", help, fault.incomplete_found)?;
         let help = "Times that a follower refused to truncate committed records that its leader lacked.";
@@ -373,7 +373,7 @@ impl MetricWriter<'_> {
         self.gauge(
             "klamm_names_hidden",
             help,
-            usize::from(figures.survey.lacks_names),
+            usize::from(figures.snapshot.lacks_names),
         )?;
         let rows = || reported.iter().map(|topic| ([("topic", &*topic.name)], *topic));
         let help = "Partitions of a topic with a replica on this broker.";
@@ -400,7 +400,7 @@ impl MetricWriter<'_> {
     }
 
     fn disks(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let dirs = figures.survey.dirs.iter();
+        let dirs = figures.snapshot.dirs.iter();
         let dirs: Vec<_> = dirs.map(|dir| (dir.path.display().to_string(), dir)).collect();
         let rows = || dirs.iter().map(|(path, dir)| ([("dir", path.as_str())], *dir));
         let is = |state| move |(l, dir): (_, &LogDirMetrics)| (l, i64::from(dir.state == state));
@@ -469,7 +469,7 @@ impl MetricWriter<'_> {
         let mut encoder = self
             .0
             .encode_descriptor("klamm_request_seconds", help, None, histogram)?;
-        for api_stats in &figures.answered {
+        for api_stats in &figures.latencies {
             let bounds = BOUNDS_US
                 .iter()
                 .map(|bound| seconds_of_us(*bound))
@@ -488,7 +488,7 @@ impl MetricWriter<'_> {
         let help = "The time of klamm_request_seconds by part: `waiting` for its turn on the connection, `handling` \
             in the broker, for a Produce then `disk` until the leader has written it and `replicas` until the in-sync \
             followers have it, `leaving` behind earlier answers.";
-        let rows = figures.answered.iter().flat_map(parts);
+        let rows = figures.latencies.iter().flat_map(parts);
         self.counters("klamm_request_part_seconds", help, rows)?;
         let errors = figures.errors.iter();
         let errors = errors.map(|errors| ([("api", errors.api), ("error", errors.error)], errors.count));
@@ -502,8 +502,8 @@ impl MetricWriter<'_> {
         let help = "Requests that are not supported, in their version or at all; each ended its connection.";
         self.counters("klamm_refused_requests", help, refused)?;
         let help = "Requests in versions that Kafka 4 would refuse; `klamm cluster` lists the clients.";
-        self.counter("klamm_old_requests", help, figures.survey.old_requests)?;
-        let throttled = || figures.survey.throttled.iter();
+        self.counter("klamm_old_requests", help, figures.snapshot.old_requests)?;
+        let throttled = || figures.snapshot.throttled.iter();
         let help = "Times that clients were throttled for a quota, by its name.";
         let rows = throttled().map(|(key, throttled)| ([("quota", key.name())], throttled.count));
         self.counters("klamm_quota_waits", help, rows)?;
@@ -518,7 +518,7 @@ impl MetricWriter<'_> {
     }
 
     fn tier(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let tier = figures.survey.tier.clone().unwrap_or_default();
+        let tier = figures.snapshot.tier.clone().unwrap_or_default();
         let help = "Bytes in the bucket, of the partitions that this broker leads.";
         self.gauge("klamm_tier_bytes", help, tier.bytes)?;
         let help = "Bytes of closed segments that wait for an upload.";
@@ -539,7 +539,7 @@ impl MetricWriter<'_> {
         )?;
         let help = "Uploads, downloads and deletions that have failed.";
         self.counter("klamm_tier_failures", help, tier.failures)?;
-        let backup = figures.survey.backup.clone().unwrap_or_default();
+        let backup = figures.snapshot.backup.clone().unwrap_or_default();
         let help = "How far the cluster's backup is behind; 0 without klamm.storage.backup.";
         self.gauge("klamm_backup_lag_seconds", help, backup.lag_ms as f64 / 1000.0)?;
         let help = "How far it may be behind.";
@@ -559,13 +559,13 @@ impl MetricWriter<'_> {
         )?;
         let help =
             "1 if the latest backup lacks a partition or an object, or if old backups cannot be deleted.";
-        self.gauge("klamm_backup_failing", help, i64::from(backup.trouble.is_some()))?;
+        self.gauge("klamm_backup_failing", help, i64::from(backup.problem.is_some()))?;
         let help = "1 if the latest call to the bucket has failed.";
         self.gauge("klamm_tier_failing", help, i64::from(tier.failure.is_some()))
     }
 
     fn conversions(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let (produced, fetched) = figures.survey.converted;
+        let (produced, fetched) = figures.snapshot.converted;
         let rows = [([("api", "Produce")], produced), ([("api", "Fetch")], fetched)];
         let help = "Records that were converted from or to the formats of before Kafka 0.11.";
         self.counters(
@@ -591,7 +591,7 @@ impl MetricWriter<'_> {
         self.counters("klamm_shard_busy_seconds", help, rows)?;
         let help = "Seconds that the `control_plane` has waited to borrow a shard, and that the shard's `events` have \
                     waited for its return.";
-        let waits = figures.survey.shard_waits.iter().enumerate();
+        let waits = figures.snapshot.shard_waits.iter().enumerate();
         let rows = waits.flat_map(|(shard, waits)| {
             [("control_plane", waits.control_plane), ("events", waits.events)].map(|(waiter, waited)| {
                 let labels = [("shard", shard.to_string()), ("waiter", waiter.to_owned())];
@@ -611,7 +611,7 @@ impl MetricWriter<'_> {
                 "unwritten",
                 figures.disks.iter().map(|disk| disk.queued_bytes).sum(),
             ),
-            ("tail", figures.survey.tail_bytes),
+            ("tail", figures.snapshot.tail_bytes),
         ];
         let help = "Bytes of buffers by purpose: `requests` that are read or handled, `node_requests` for the same on \
             a controller's listeners, `answers` that clients have not read, `unwritten` records, and the `tail` of all \
@@ -694,7 +694,7 @@ impl MetricWriter<'_> {
     /// The metrics that clients report (KIP-714). Their metric names become labels, so that they cannot
     /// collide with other metrics.
     fn reports(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let snapshot = &figures.survey;
+        let snapshot = &figures.snapshot;
         let instances = snapshot.reports.iter().map(|report| report.instance.to_string());
         let reports: Vec<_> = snapshot
             .reports
@@ -725,7 +725,7 @@ impl MetricWriter<'_> {
     }
 
     fn groups(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let groups = &figures.survey.groups;
+        let groups = &figures.snapshot.groups;
         let help = "Groups that this broker coordinates.";
         self.gauge("klamm_groups", help, groups.len())?;
         let all: usize = groups.iter().map(|group| group.lags.len()).sum();
@@ -761,7 +761,7 @@ impl MetricWriter<'_> {
         self.gauges("klamm_group_lag_records", help, records)?;
         let details = || {
             let all = reported.iter();
-            all.map(|(group, lag)| (labels(group, lag), figures.survey.lag_details(group, lag)))
+            all.map(|(group, lag)| (labels(group, lag), figures.snapshot.lag_details(group, lag)))
         };
         let help =
             "The part of klamm_group_lag_records that is in partitions without a commit. No series means 0.";
@@ -808,13 +808,13 @@ impl MetricWriter<'_> {
         ];
         if let Some(figures) = figures {
             rows.push(("clients", figures.clients.len().saturating_sub(CLIENTS_MAX)));
-            rows.push(("queues", beyond_limit(figures.survey.queues.len())));
+            rows.push(("queues", beyond_limit(figures.snapshot.queues.len())));
             rows.push((
                 "unknown_queues",
-                beyond_limit(figures.survey.unknown_queues.len()),
+                beyond_limit(figures.snapshot.unknown_queues.len()),
             ));
             #[cfg(feature = "tables")]
-            rows.push(("tables", super::tables::left_out(!figures.survey.lacks_names)));
+            rows.push(("tables", super::tables::left_out(!figures.snapshot.lacks_names)));
         }
         let help = "Accounts, clients, connectors, queries, queues and tables without series of their own, by `kind`.";
         let rows = rows.into_iter().map(|(kind, count)| ([("kind", kind)], count));
@@ -822,7 +822,7 @@ impl MetricWriter<'_> {
     }
 
     fn state_memory(&mut self, figures: &BrokerMetrics) -> fmt::Result {
-        let snapshot = &figures.survey;
+        let snapshot = &figures.snapshot;
         let all = || super::health::state_memory::all_usage(snapshot);
         let used = all().map(|usage| ([("state", usage.state)], usage.used_bytes));
         let producers = ([("state", "producers")], snapshot.producer_bytes);
@@ -912,9 +912,9 @@ mod tests {
             ..BrokerMetrics::default()
         };
         let abandoned = (0..1_999).map(|number| group(format!("old-{number}"), 0, 0));
-        figures.survey.groups.extend(abandoned);
+        figures.snapshot.groups.extend(abandoned);
         let running = group("billing".to_owned(), 1, figures.now_ms - 600_000);
-        figures.survey.groups.push(running);
+        figures.snapshot.groups.push(running);
         let text = text(Some((figures, MirrorStatus::default())), Vec::new(), Vec::new());
         for series in [
             r#"klamm_group_lag_seconds{group="billing",topic="t"} 600"#,

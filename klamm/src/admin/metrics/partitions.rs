@@ -141,7 +141,7 @@ async fn sizes(
         topics: Some(topics.collect()),
     };
     let mut sizes = BTreeMap::new();
-    let dirs = admin.cluster().ask(broker, &request).await?.results;
+    let dirs = admin.cluster().call(broker, &request).await?.results;
     for topic in dirs.into_iter().flat_map(|dir| dir.topics) {
         for one in topic.partitions.iter().filter(|one| !one.is_future_key) {
             sizes.insert((topic.name.clone(), one.partition_index), one.partition_size);

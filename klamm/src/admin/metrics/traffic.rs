@@ -77,9 +77,9 @@ async fn sample(shared: Weak<TrafficState>, observer: Observer) {
 /// The present sample of the broker, or of a topic.
 fn present(figures: &BrokerMetrics, topic: Option<&str>) -> Sample {
     let moved = match topic {
-        None => figures.survey.moved,
+        None => figures.snapshot.moved,
         Some(name) => {
-            let topic = figures.survey.topics.iter().find(|topic| &*topic.name == name);
+            let topic = figures.snapshot.topics.iter().find(|topic| &*topic.name == name);
             topic.map(|topic| topic.moved).unwrap_or_default()
         }
     };
@@ -100,7 +100,7 @@ fn push(samples: &mut VecDeque<Sample>, sample: Sample) {
 
 impl Samples {
     fn take(&mut self, figures: &BrokerMetrics) {
-        let topics = figures.survey.topics.iter();
+        let topics = figures.snapshot.topics.iter();
         let topics = topics.map(|topic| (topic.moved.produced_bytes + topic.moved.fetched_bytes, topic));
         let mut busy: Vec<_> = topics.filter(|(bytes, _)| *bytes > 0).collect();
         busy.sort_by_key(|(bytes, _)| Reverse(*bytes));
@@ -172,13 +172,13 @@ mod tests {
     fn a_topic_begins_at_zero_and_only_the_last_samples_are_kept() {
         let mut samples = Samples::default();
         let mut figures = BrokerMetrics::default();
-        figures.survey.topics = vec![TopicMetrics {
+        figures.snapshot.topics = vec![TopicMetrics {
             name: "t".into(),
             ..TopicMetrics::default()
         }];
         samples.take(&figures);
         figures.now_ms = 15;
-        figures.survey.topics[0].moved.produced_bytes = 7;
+        figures.snapshot.topics[0].moved.produced_bytes = 7;
         samples.take(&figures);
         assert_eq!(samples.of(Some("t")), [(0, 0, 0, 0), (15, 0, 7, 0)]);
         assert_eq!(samples.of(Some("other")), [(15, 0, 0, 0)]);

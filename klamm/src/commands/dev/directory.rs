@@ -41,7 +41,7 @@ impl Directory {
         };
         let lock = create().map_err(|error| {
             let parent = parent.display();
-            Failure::Said(format!(
+            Failure::Message(format!(
                 "cannot keep data in {parent}: {error}\nTMPDIR chooses another directory"
             ))
         })?;

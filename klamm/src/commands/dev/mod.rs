@@ -100,7 +100,7 @@ async fn serve(arguments: &Dev) -> Result<(), Failure> {
             eprintln!("klamm: {}", problem.in_words());
         }
     }
-    Err(Failure::Said("no node is left".to_owned()))
+    Err(Failure::Message("no node is left".to_owned()))
 }
 
 /// Waits until a node serves clients.
@@ -113,7 +113,7 @@ async fn wait_for(nodes: &mut [Node], index: usize) -> Result<(), Failure> {
             Err(why) => why.in_words(),
         };
         if began.elapsed() > START_MAX {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "node {} does not respond: {why}",
                 index + 1
             )));
@@ -127,7 +127,7 @@ async fn ask(nodes: &[Node], node: &Node) -> Result<(), Failure> {
     for url in node.open_urls() {
         // Any status will do, and no part begins its work for a path that it does not have.
         let response = web::send(None, "GET", &format!("{url}/health/live"), None).await;
-        response.map_err(|why| Failure::Said(format!("{url}: {why}")))?;
+        response.map_err(|why| Failure::Message(format!("{url}: {why}")))?;
     }
     let started = nodes.iter().filter(|node| node.is_started()).count();
     if 2 * started <= nodes.len() {
@@ -143,7 +143,7 @@ async fn ask(nodes: &[Node], node: &Node) -> Result<(), Failure> {
     let brokers = &cluster.metadata().brokers;
     let is_missing = |node: &&Node| node.is_started() && !brokers.contains_key(&node.id());
     if let Some(missing) = nodes.iter().find(is_missing) {
-        return Err(Failure::Said(format!("node {} has not joined", missing.id())));
+        return Err(Failure::Message(format!("node {} has not joined", missing.id())));
     }
     // The first group would have to wait for the offsets topic, and clients back off for long before they retry. While
     // a node is down, a coordinator may have to wait for it.
@@ -216,7 +216,7 @@ async fn serve_control_input(nodes: &mut [Node], format: Format) -> Result<(), F
 async fn carry_out(nodes: &mut [Node], line: &str) -> Result<Value, Failure> {
     let count = nodes.len();
     let wrong = || {
-        Failure::Said(format!(
+        Failure::Message(format!(
             "kill, stop or start is expected, and a node from 1 to {count}"
         ))
     };

@@ -181,7 +181,7 @@ impl Node {
     /// Starts the process, unless it is started.
     pub fn start(&mut self) -> Result<(), Failure> {
         if self.process.is_none() {
-            let failed = |error| Failure::Said(format!("node {} cannot be started: {error}", self.id));
+            let failed = |error| Failure::Message(format!("node {} cannot be started: {error}", self.id));
             self.process = Some(self.command.spawn().map_err(failed)?);
         }
         Ok(())
@@ -205,7 +205,10 @@ impl Node {
             return Ok(());
         };
         self.process = None;
-        Err(Failure::Said(format!("node {} has exited ({status})", self.id)))
+        Err(Failure::Message(format!(
+            "node {} has exited ({status})",
+            self.id
+        )))
     }
 
     pub fn is_started(&self) -> bool {

@@ -152,7 +152,7 @@ impl Connections {
 }
 
 impl BrokerConnection {
-    async fn call<C: Call>(&self, request: &C, within: Duration) -> Result<C::Answer, Error> {
+    async fn call<C: Call>(&self, request: &C, within: Duration) -> Result<C::Response, Error> {
         let response = self.connection.call(request, within).await;
         response.map_err(|reason| connection_error(&self.address, reason))
     }

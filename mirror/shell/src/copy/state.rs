@@ -243,7 +243,7 @@ impl MirrorState {
         cluster.refresh(Some(&[TOPIC]), false).await?;
         let leader = cluster.leader(&TOPIC, 0).await;
         self.has_topic.set(!matches!(leader, Err(Error::NoTopic { .. })));
-        let response = cluster.ask(leader?, &request).await?;
+        let response = cluster.call(leader?, &request).await?;
         for result in response
             .responses
             .iter()

@@ -32,7 +32,7 @@ pub async fn sees_all_groups(source: &Admin) -> Result<bool, Error> {
         groups: vec![PROBE],
         include_authorized_operations: false,
     };
-    let response = source.cluster().ask_any(&request).await?;
+    let response = source.cluster().call_any(&request).await?;
     let mut groups = response.groups.iter();
     Ok(groups.all(|group| group.error_code != ErrorCode::GROUP_AUTHORIZATION_FAILED))
 }

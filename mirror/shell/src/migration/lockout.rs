@@ -155,9 +155,9 @@ impl RuleChange {
             _ => (format!("topic {name}"), format!("--topic {name}")),
         };
         operations.iter().find_map(|&operation| {
-            let before = self.before.ask(&principals, host, operation, kind, name);
+            let before = self.before.authorize(&principals, host, operation, kind, name);
             let was_open = self.allows_everyone && before == AclDecision::Uncovered;
-            match self.after.ask(&principals, host, operation, kind, name) {
+            match self.after.authorize(&principals, host, operation, kind, name) {
                 AclDecision::Denied(denial) if was_open || matches!(before, AclDecision::Allowed(_)) => Some(format!(
                     "an ACL that denies {} {} would take {operation} on {resource} from {principal}. If that is \
                      intended, add the ACL here with `klamm acl deny`",

@@ -438,7 +438,7 @@ async fn is_super_user(admin: &Admin) -> Result<bool, Error> {
         number: 0,
         lost: Vec::new(),
     };
-    let response = admin.cluster().ask_any(&request).await?;
+    let response = admin.cluster().call_any(&request).await?;
     let what = || "listing super users".to_owned();
     Error::check(what, response.error_code, response.error_message.as_ref())?;
     let report: Option<CredentialsReport> = decode_report(response.report);

@@ -74,7 +74,7 @@ impl Client {
             .body(Full::new(body))
             .map_err(|error| ConnectError::Config(format!("{} cannot be asked: {error}", self.host_port)))?;
         let time_limit = self.time_limit;
-        let response = timeout(time_limit, self.web.ask(request)).await;
+        let response = timeout(time_limit, self.web.call(request)).await;
         let response = response.unwrap_or_else(|_| Err(format!("no answer within {time_limit:?}")));
         let away =
             |reason| ConnectError::Unavailable(format!("{} cannot be reached: {reason}", self.host_port));

@@ -86,7 +86,7 @@ impl Bucket {
             // Only the status matters: the list may have a name that `object_store` refuses.
             Ok(_) | Err(StoreError::Other(_)) => Ok(()),
             // A key that may write objects need not have the right to list them.
-            Err(StoreError::Answered { code, .. }) if code == "AccessDenied" => Ok(()),
+            Err(StoreError::Status { code, .. }) if code == "AccessDenied" => Ok(()),
             Err(failure) => Err(failed(&format!("s3://{}", self.name), failure)),
         }
     }
@@ -98,7 +98,7 @@ impl Bucket {
             .await;
         match head.map_err(StoreError::from) {
             Ok(object) => Ok(StoredObject::Present(object.attributes)),
-            Err(StoreError::Answered { status: 404, .. }) => Ok(StoredObject::Absent),
+            Err(StoreError::Status { status: 404, .. }) => Ok(StoredObject::Absent),
             Err(failure) if failure.passes() => Err(failed(&format!("s3://{}/{path}", self.name), failure)),
             Err(_) => Ok(StoredObject::Unreadable),
         }
@@ -116,7 +116,7 @@ impl Bucket {
         };
         sent.map_err(StoreError::from).map_err(|failure| PutError {
             is_too_large: match &failure {
-                StoreError::Answered { status, code, .. } => *status == 413 || code == "EntityTooLarge",
+                StoreError::Status { status, code, .. } => *status == 413 || code == "EntityTooLarge",
                 _ => false,
             },
             error: failed(&format!("s3://{}/{path}", self.name), failure),
@@ -167,11 +167,11 @@ fn failed(subject: &str, failure: StoreError) -> ConnectError {
     let reason = format!("{subject}: {failure}");
     match failure {
         _ if failure.passes() => ConnectError::Unavailable(reason),
-        StoreError::Answered { status: 301, .. } => ConnectError::Config(format!("{reason} Check s3.region")),
-        StoreError::Answered { status, code, .. } if !concerns_settings(status, &code) => {
+        StoreError::Status { status: 301, .. } => ConnectError::Config(format!("{reason} Check s3.region")),
+        StoreError::Status { status, code, .. } if !concerns_settings(status, &code) => {
             ConnectError::Unavailable(reason)
         }
-        StoreError::Answered {
+        StoreError::Status {
             status: 401 | 403, ..
         } => Login::Connector.refusal(reason),
         _ => ConnectError::Refused(reason),

@@ -140,7 +140,7 @@ pub async fn log_dirs(
     topics: Option<Vec<DescribableLogDirTopic>>,
 ) -> Result<Vec<DescribeLogDirsResult>, Error> {
     let request = DescribeLogDirsRequest { topics };
-    let response = admin.cluster().ask(broker, &request).await?;
+    let response = admin.cluster().call(broker, &request).await?;
     let what = || format!("the log directories of broker {broker}");
     Error::check(what, response.error_code, None)?;
     Ok(response.results)

@@ -25,7 +25,7 @@ pub async fn gone(admin: &Admin, topics: &Topics, active: &BTreeSet<i32>) -> Vec
         include_fenced_brokers: true,
         ..DescribeClusterRequest::default()
     };
-    if let Ok(response) = admin.cluster().ask_any(&request).await {
+    if let Ok(response) = admin.cluster().call_any(&request).await {
         for broker in response.brokers.into_iter().filter(|broker| broker.is_fenced) {
             all.insert(broker.broker_id, Some(format!("{}:{}", broker.host, broker.port)));
         }

@@ -38,7 +38,7 @@ impl<'a> LiveBrokers<'a> {
             let is_only_broker = metadata.brokers.len() == 1;
             checks.spawn(async move {
                 let request = DescribeClusterRequest::default();
-                let response = timeout(TIMEOUT, cluster.ask(broker, &request));
+                let response = timeout(TIMEOUT, cluster.call(broker, &request));
                 (is_only_broker || matches!(response.await, Ok(Ok(_)))).then_some(broker)
             });
         }
@@ -75,7 +75,7 @@ impl<'a> LiveBrokers<'a> {
         let mut groups = BTreeMap::new();
         for &broker in &self.responsive {
             let ask = || async {
-                let response = cluster.ask(broker, &ListGroupsRequest::default()).await?;
+                let response = cluster.call(broker, &ListGroupsRequest::default()).await?;
                 let what = || format!("listing the groups of broker {broker}");
                 Error::check(what, response.error_code, None)?;
                 Ok(response.groups)

@@ -197,7 +197,7 @@ async fn fetch(
             topics: topics.collect(),
             ..FetchRequest::default()
         };
-        let Ok(response) = cluster.ask(leader, &request).await else {
+        let Ok(response) = cluster.call(leader, &request).await else {
             continue;
         };
         for topic in response.responses {

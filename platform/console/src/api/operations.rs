@@ -50,7 +50,7 @@ async fn reassignments(cluster: &Cluster) -> Result<Value, Error> {
         timeout_ms: TIMEOUT_MS,
         topics: None,
     };
-    let response = cluster.ask_any(&request).await?;
+    let response = cluster.call_any(&request).await?;
     let what = || "listing partition reassignments".to_owned();
     Error::check(what, response.error_code, response.error_message.as_ref())?;
     Ok(listed(response.topics.iter().flat_map(|topic| {
@@ -68,17 +68,17 @@ async fn reassignments(cluster: &Cluster) -> Result<Value, Error> {
 
 /// Only the broker that makes the backups knows their state.
 async fn request_backup(cluster: &Cluster, step: i8) -> Result<BackupResponse, Error> {
-    let any = cluster.ask_any(&BackupRequest::default()).await?;
+    let any = cluster.call_any(&BackupRequest::default()).await?;
     let request = BackupRequest {
         step,
         ..BackupRequest::default()
     };
     let state = match any.coordinator_id {
         ..0 if step == backup::DESCRIBE => any,
-        ..0 => cluster.ask_any(&request).await?,
+        ..0 => cluster.call_any(&request).await?,
         id => {
             cluster.refresh(Some(&[]), false).await?;
-            cluster.ask(id, &request).await?
+            cluster.call(id, &request).await?
         }
     };
     let what = || "requesting the backup".to_owned();
@@ -238,7 +238,7 @@ async fn alter_reassignments(
             partitions,
         }],
     };
-    let response = admin.cluster().ask_any(&request).await?;
+    let response = admin.cluster().call_any(&request).await?;
     Error::check(
         || format!("reassigning {topic}"),
         response.error_code,

@@ -209,7 +209,7 @@ impl RangeReader {
                     topics: vec![topic],
                     ..FetchRequest::default()
                 };
-                let response = self.cluster.ask(leader, &request).await?;
+                let response = self.cluster.call(leader, &request).await?;
                 let what = || format!("reading {}", self.topic);
                 Error::check(what, response.error_code, None)?;
                 for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {

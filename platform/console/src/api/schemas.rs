@@ -197,7 +197,7 @@ pub async fn open<'a>(shared: &'a ApiState, admin: &Admin) -> Result<Option<&'a 
         topics: vec![topic],
         ..FetchRequest::default()
     };
-    let response = admin.cluster().ask(leader, &request).await?;
+    let response = admin.cluster().call(leader, &request).await?;
     let data = response
         .responses
         .into_iter()

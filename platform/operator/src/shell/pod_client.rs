@@ -56,7 +56,7 @@ impl HttpEndpoint {
         let request = request.body(json.unwrap_or_default().to_owned().into());
         let request = request.map_err(|error| error.to_string())?;
         let mut client = web::Client::new(self.address.clone(), Arc::clone(&self.dial));
-        let response = timeout(RESPONSE_TIMEOUT, client.ask(request)).await;
+        let response = timeout(RESPONSE_TIMEOUT, client.call(request)).await;
         let response = response.map_err(|_| "it does not respond".to_owned())??;
         Ok((response.status().as_u16(), response.into_body().into()))
     }

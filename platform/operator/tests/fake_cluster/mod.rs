@@ -112,7 +112,7 @@ impl Brokers {
     fn run(&mut self, ids: &BTreeSet<i32>) {
         let broker = Broker {
             rack: None,
-            room: u64::MAX,
+            capacity_left: u64::MAX,
         };
         self.inside.placement.brokers = ids.iter().map(|id| (*id, broker.clone())).collect();
         self.registered.extend(ids);

@@ -100,7 +100,10 @@ fn preferred_leaders_are_elected_only_while_brokers_come_or_go() {
         let metadata = json!({ "name": "mine-kafka", "annotations": { "klamm/new-brokers": new_brokers } });
         fake.apply(Kind::StatefulSet, json!({ "metadata": metadata }));
         let mut reported = ReportedState::default();
-        let broker = Broker { rack: None, room: 0 };
+        let broker = Broker {
+            rack: None,
+            capacity_left: 0,
+        };
         reported.placement.brokers = (0..3).map(|id| (id, broker.clone())).collect();
         reported.placement.drained = drained.iter().copied().collect();
         let partition = |index: i32| Partition {

@@ -127,7 +127,7 @@ async fn is_mixed(admin: &Admin, group: &GroupDescription) -> Result<bool, Proxy
         group_ids: vec![group.group.clone()],
         ..Default::default()
     };
-    let response = admin.cluster().ask_coordinator(&group.group, &request).await?;
+    let response = admin.cluster().call_coordinator(&group.group, &request).await?;
     let mut members = response.groups.iter().flat_map(|group| &group.members);
     Ok(members.any(|member| member.member_type == CLASSIC_MEMBER))
 }

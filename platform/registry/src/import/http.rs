@@ -179,7 +179,7 @@ impl RegistryConnection {
         *request.headers_mut() = self.endpoint.headers.clone();
         let mut attempt = 1;
         loop {
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.ask(request.clone())).await;
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.call(request.clone())).await;
             let response = response
                 .map_err(|_| failed("no response".to_owned()))?
                 .map_err(failed)?;

@@ -252,7 +252,7 @@ impl ConnectSession {
                 let request = request.uri(format!("{}{path}", url.path().trim_end_matches('/')));
                 let request = request.body(body.into()).map_err(|error| error.to_string())?;
                 // `ask` retries a request only on a reused connection, and this new client has none.
-                web::Client::of(url, None)?.ask(request).await
+                web::Client::of(url, None)?.call(request).await
             }
         }
     }

@@ -259,7 +259,7 @@ async fn stable_ends(
             timeout_ms: 30_000,
         };
         for found in cluster
-            .ask(leader, &request)
+            .call(leader, &request)
             .await?
             .topics
             .into_iter()

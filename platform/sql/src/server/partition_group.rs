@@ -308,10 +308,10 @@ impl PartitionGroup {
     /// The clock when the oldest of the partitions' last Fetches was sent, among those with nothing left to process.
     pub fn checked_at_ms(&self, consumer: &Consumer) -> Option<i64> {
         let empty = self.queues.iter().filter(|queue| queue.records.is_empty());
-        let asked_at = empty
-            .map(|queue| consumer.asked_at(&queue.topic_partition))
+        let requested_at = empty
+            .map(|queue| consumer.requested_at(&queue.topic_partition))
             .min()??;
-        Some(unix_ms() - i64::try_from(asked_at.elapsed().as_millis()).ok()?)
+        Some(unix_ms() - i64::try_from(requested_at.elapsed().as_millis()).ok()?)
     }
 
     /// Whether it has records, ready or not.

@@ -114,7 +114,7 @@ impl TableWriter<'_> {
         let call = || async {
             let what = || format!("checking {topic}-{partition}");
             let leader = self.cluster.leader(topic, partition).await?;
-            let response = self.cluster.ask(leader, &request).await?;
+            let response = self.cluster.call(leader, &request).await?;
             Error::check(what, response.error_code, None)?;
             let mut first = cut;
             for found in response.responses.into_iter().flat_map(|topic| topic.partitions) {

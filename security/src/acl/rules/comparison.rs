@@ -99,8 +99,8 @@ fn question() -> impl Strategy<Value = AclCheck> {
 fn decision(rules: &AclRules, (user, client, operation, resource_type, name): &AclCheck) -> char {
     let (principals, host) = ([(*user).into()], client.parse().unwrap());
     let decision = match name {
-        Some(name) => rules.ask(&principals, host, *operation, *resource_type, name),
-        None => rules.ask_any(&principals, host, *operation, *resource_type),
+        Some(name) => rules.authorize(&principals, host, *operation, *resource_type, name),
+        None => rules.authorize_any(&principals, host, *operation, *resource_type),
     };
     match decision {
         AclDecision::Allowed(_) => 'a',
@@ -153,7 +153,7 @@ fn apache_kafka_authorizes_random_requests_alike() {
         .spawn()
         .unwrap();
     let mut asked = kafka.stdin.take().unwrap();
-    let mut answers = BufReader::new(kafka.stdout.take().unwrap()).lines();
+    let mut responses = BufReader::new(kafka.stdout.take().unwrap()).lines();
     let rounds = (
         prop::collection::btree_set(rule(), 0..25),
         prop::collection::vec(question(), QUESTIONS),
@@ -166,7 +166,7 @@ fn apache_kafka_authorizes_random_requests_alike() {
         for acl in &acls {
             rules.insert(acl.clone());
         }
-        let theirs = answers.next().expect("an answer to each line").unwrap();
+        let theirs = responses.next().expect("an answer to each line").unwrap();
         assert_eq!(theirs.len(), QUESTIONS);
         for (question, theirs) in questions.iter().zip(theirs.chars()) {
             assert_eq!(decision(&rules, question), theirs, "{question:?} with {acls:#?}");

@@ -46,8 +46,8 @@ fn ask(rules: &AclRules, question: &str) -> &'static str {
     let principals = [format!("User:{user}").into()];
     let operation = Operation::from_name(operation).unwrap();
     let decision = match name {
-        "any" => rules.ask_any(&principals, HOST, operation, ResourceType::Topic),
-        name => rules.ask(&principals, HOST, operation, ResourceType::Topic, name),
+        "any" => rules.authorize_any(&principals, HOST, operation, ResourceType::Topic),
+        name => rules.authorize(&principals, HOST, operation, ResourceType::Topic, name),
     };
     match decision {
         AclDecision::Allowed(_) => "allowed",
@@ -162,7 +162,7 @@ fn groups_are_asked_about_like_their_members() {
         ..acl("allow a read y")
     });
     let member = ["User:m".into(), "Group:ops".into()];
-    let authorize = |name| rules.ask(&member, HOST, Operation::Read, ResourceType::Topic, name);
+    let authorize = |name| rules.authorize(&member, HOST, Operation::Read, ResourceType::Topic, name);
     assert!(matches!(authorize("y"), AclDecision::Allowed(_)));
     assert_eq!(authorize("x"), AclDecision::NotAllowed);
 }
@@ -245,7 +245,7 @@ proptest! {
         for (user, name, last, operation) in questions {
             let host = IpAddr::from([192, 0, 2, last]);
             let principals = [format!("User:{user}").into()];
-            let decision = match rules.ask(&principals, host, operation, ResourceType::Topic, &name) {
+            let decision = match rules.authorize(&principals, host, operation, ResourceType::Topic, &name) {
                 AclDecision::Allowed(_) => "allowed",
                 AclDecision::Denied(_) | AclDecision::NotAllowed => "denied",
                 AclDecision::Uncovered => "default",

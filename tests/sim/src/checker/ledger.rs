@@ -9,7 +9,7 @@ pub enum TransactionState {
     /// Its end was not requested yet.
     Open,
     /// A commit was requested, and its result is unknown.
-    Asked,
+    Requested,
     /// The broker has confirmed the commit.
     Committed,
     /// It was not committed, and never will be.
@@ -87,7 +87,7 @@ impl TransactionChecker {
                 TransactionState::Aborted
             };
             match transaction.fate {
-                TransactionState::Asked => transaction.fate = fate,
+                TransactionState::Requested => transaction.fate = fate,
                 known if known == fate || known == TransactionState::Doubtful => {}
                 known => {
                     return Err(format!(
@@ -123,7 +123,7 @@ impl TransactionChecker {
         let mut transactions = self.transactions.clone();
         for (number, transaction) in &mut transactions {
             if transaction.fate == TransactionState::Committed && !promised.contains(number) {
-                transaction.fate = TransactionState::Asked;
+                transaction.fate = TransactionState::Requested;
             }
         }
         TransactionChecker {
@@ -154,7 +154,7 @@ impl TransactionChecker {
             .map(|transaction| transaction.fate);
         if !matches!(
             fate,
-            Some(TransactionState::Asked | TransactionState::Committed | TransactionState::Doubtful)
+            Some(TransactionState::Requested | TransactionState::Committed | TransactionState::Doubtful)
         ) {
             return Err(format!(
                 "ledger-{partition} offset {offset}: a reader of committed records sees {entry:?}, which is {fate:?}"
@@ -187,7 +187,7 @@ impl TransactionChecker {
                 .all(|partition| !found.contains_key(&(*number, *partition)));
             let holds = match transaction.fate {
                 TransactionState::Committed => whole,
-                TransactionState::Asked => whole || nothing,
+                TransactionState::Requested => whole || nothing,
                 TransactionState::Open | TransactionState::Aborted => nothing,
                 TransactionState::Doubtful => true,
             };
@@ -198,7 +198,7 @@ impl TransactionChecker {
         }
         for (number, transaction) in self.transactions.iter_mut() {
             let is_there = found.keys().any(|(of, _)| of == number);
-            if transaction.fate == TransactionState::Asked && !transaction.counts.is_empty() {
+            if transaction.fate == TransactionState::Requested && !transaction.counts.is_empty() {
                 transaction.fate = if is_there {
                     TransactionState::Committed
                 } else {

@@ -238,7 +238,7 @@ async fn transaction(
     turn(
         client,
         if commit {
-            TransactionState::Asked
+            TransactionState::Requested
         } else {
             TransactionState::Aborted
         },

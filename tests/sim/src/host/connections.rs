@@ -176,7 +176,7 @@ impl Host {
         let Some(server) = running.servers.get_mut(&link) else {
             return;
         };
-        if let Some(chunk) = server.core.answer(id.sequence, response) {
+        if let Some(chunk) = server.core.respond(id.sequence, response) {
             server.chunk = Some((id.sequence, chunk));
         }
         let mut left = Vec::new();

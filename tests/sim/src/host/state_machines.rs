@@ -97,7 +97,7 @@ impl Host {
     /// Carries out the effects that the server queues under the lock of their state machine, to keep their order.
     fn queue_ordered(&mut self, machine: StateMachineId, effects: &mut Vec<Effect>) {
         let is_ordered = |effect: &mut Effect| match effect {
-            Effect::Lane(..) => true,
+            Effect::IoQueue(..) => true,
             Effect::Pass(_) => !matches!(machine, StateMachineId::Shard(_)),
             _ => false,
         };
@@ -205,7 +205,7 @@ impl RoutingDriver for Host {
     ) {
         self.call(|running, now| {
             running.node.handle(now, event, effects);
-            for guard in running.node.return_loans() {
+            for guard in running.node.return_shards() {
                 let id = guard.shard();
                 running.shards.with(id, |shard| {
                     shard.take_back(guard);
@@ -236,8 +236,8 @@ impl RoutingDriver for Host {
         let disk_failed = self.disk_failed();
         let Some(running) = &mut self.running else { return };
         match effect {
-            Effect::Answer(id, outbound) => self.respond(id, Some(outbound)),
-            Effect::NoAnswer(id) => self.respond(id, None),
+            Effect::Response(id, outbound) => self.respond(id, Some(outbound)),
+            Effect::NoResponse(id) => self.respond(id, None),
             Effect::Reached(..) => {}
             Effect::Pass(_) | Effect::Part(..) => unreachable!("the router takes these effects"),
             Effect::Throttle(..) => self.fail("a client is held up, and nobody has a quota".into()),
@@ -247,7 +247,7 @@ impl RoutingDriver for Host {
                 self.note(format_args!("closes connection {}: {reason:?}", id.0));
                 self.shared.borrow().send_to_client(link, Segment::Close);
             }
-            Effect::Lane(io_queue, jobs) => {
+            Effect::IoQueue(io_queue, jobs) => {
                 for job in jobs {
                     let running = self.running.as_mut().expect("just seen");
                     let (is_append, thread) = match job.thread() {

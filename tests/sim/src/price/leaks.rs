@@ -62,7 +62,7 @@ pub fn search(seed: u64, user: &str, count: usize) -> BTreeSet<String> {
                 ("name", FORBIDDEN.as_bytes())
             };
             for version in (row.min..=row.max).cycle().take(count) {
-                broker.ask(Writer::new(&mut random, &broker.names).request(row.key, version));
+                broker.call(Writer::new(&mut random, &broker.names).request(row.key, version));
                 for (what, secret) in [unknown, ("contents", CONTENTS.as_bytes())] {
                     if broker.response.windows(secret.len()).any(|bytes| bytes == secret) {
                         found.insert(format!("{}: {what}", row.name));
@@ -78,9 +78,9 @@ pub fn search(seed: u64, user: &str, count: usize) -> BTreeSet<String> {
 fn guarded(seed: u64, user: &str) -> (Broker, Uuid) {
     let mut broker = Broker::with(seed, &SETTINGS, Names::few(FORBIDDEN));
     for frame in contents() {
-        broker.ask(frame);
+        broker.call(frame);
     }
-    broker.ask(rules());
+    broker.call(rules());
     // The share group gets its state at a later attempt, once the topic for it is there.
     (0..6).for_each(|_| broker.pass_ms(1000, &mut super::MeasuredCost::default()));
     broker.identity = Identity::user(user);

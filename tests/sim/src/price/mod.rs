@@ -55,7 +55,7 @@ pub struct MeasuredCost {
     /// The maximum increase of the memory, in bytes.
     pub memory: usize,
     /// Bytes of the response.
-    pub answer: usize,
+    pub response: usize,
     /// Bytes to be written to disks.
     pub written: usize,
     /// The number of the node's effects.
@@ -79,7 +79,7 @@ impl MeasuredCost {
     pub fn is_fair(&self) -> bool {
         let data = self.held + self.defaults;
         self.memory <= MeasuredCost::FREE + 400 * self.request + 4 * data
-            && self.answer <= MeasuredCost::FREE / 16 + 100 * self.request + data
+            && self.response <= MeasuredCost::FREE / 16 + 100 * self.request + data
             && self.written <= MeasuredCost::FREE / 16 + 40 * self.request
             && self.effects <= 1_000 + self.request
             && !self.is_unsendable
@@ -129,7 +129,7 @@ pub fn look(seed: u64, count: u64, is_found: impl Fn(&MeasuredCost) -> bool) -> 
         }
         let (row, version) = choose(&mut random, SERVED);
         let frame = Writer::new(&mut random, &broker.names).request(row.key, version);
-        let cost = broker.ask(frame.clone());
+        let cost = broker.call(frame.clone());
         sent += frame.len();
         if is_found(&cost) {
             findings.push(Finding {
@@ -154,7 +154,7 @@ pub fn send_as_node(seed: u64, count: u64) {
         .push(broker.state_machines.node.image().cluster_id.to_string());
     for _ in 0..count {
         let (row, version) = choose(&mut random, codec::nodes::BETWEEN_NODES);
-        broker.ask(Writer::new(&mut random, &broker.names).request(row.key, version));
+        broker.call(Writer::new(&mut random, &broker.names).request(row.key, version));
     }
 }
 
@@ -237,7 +237,7 @@ impl Broker {
         broker.connect();
         let mut random = Random::new(seed);
         for frame in requests::beginning(&mut random, &broker.names) {
-            broker.ask(frame);
+            broker.call(frame);
         }
         let (image, topics) = (broker.state_machines.node.image(), ["one", broker.names.read.0]);
         let topics = topics.iter().filter_map(|name| image.topic_by_name(name));
@@ -287,7 +287,7 @@ impl Broker {
     ///
     /// # Panics
     /// If the node cannot go on.
-    pub fn ask(&mut self, frame: Bytes) -> MeasuredCost {
+    pub fn call(&mut self, frame: Bytes) -> MeasuredCost {
         let mut cost = MeasuredCost {
             request: frame.len(),
             held: CountingAllocator::live(),
@@ -347,7 +347,7 @@ impl Broker {
             }
         });
         self.response = parts.unwrap_or_default().concat().into();
-        cost.answer = self.response.len();
+        cost.response = self.response.len();
         true
     }
 
@@ -372,17 +372,17 @@ impl Broker {
             cost.effects += effects.len();
             for effect in effects {
                 match effect {
-                    Effect::Lane(io_queue, jobs) => {
+                    Effect::IoQueue(io_queue, jobs) => {
                         cost.written += jobs.iter().map(klamm_storage::IoJob::bytes).sum::<usize>();
-                        events.push_back(Event::Lane(io_queue, io_queue::run(&self.fs, jobs)));
+                        events.push_back(Event::IoQueue(io_queue, io_queue::run(&self.fs, jobs)));
                     }
                     Effect::Job(job) => events.push_back(Event::Job(job.run(&self.fs))),
-                    Effect::Answer(id, response) => {
-                        if let Some(chunk) = self.connection.answer(id.sequence, Some(response)) {
+                    Effect::Response(id, response) => {
+                        if let Some(chunk) = self.connection.respond(id.sequence, Some(response)) {
                             events.push_back(Event::Request(id, chunk));
                         }
                     }
-                    Effect::NoAnswer(id) => drop(self.connection.answer(id.sequence, None)),
+                    Effect::NoResponse(id) => drop(self.connection.respond(id.sequence, None)),
                     Effect::Throttle(..)
                     | Effect::Reached(..)
                     | Effect::Close(..)

@@ -96,7 +96,7 @@ pub(super) async fn sync(
                     }
                     break;
                 }
-                (Some(state), Some(then)) if state.judged > then.begun => break,
+                (Some(state), Some(then)) if state.checked > then.begun => break,
                 _ => {}
             }
             client.pause(200, 500).await;

@@ -178,7 +178,7 @@ fn a_killed_follower_whose_recovery_truncates_a_damaged_batch_is_not_eligible() 
         flip_first(&mut run, follower, "log", byte);
         run.hosts[follower].end(ProcessEnd::Kill);
         step_until(&mut run, 20, |run| {
-            (run.hosts[follower].node()).is_some_and(|node| node.trouble().incomplete_found == 1)
+            (run.hosts[follower].node()).is_some_and(|node| node.storage_health().incomplete_found == 1)
         });
         heal(&mut run);
         audit(&mut run, WRITER);

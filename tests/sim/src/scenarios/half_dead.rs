@@ -21,12 +21,24 @@ fn a_broker_whose_disk_hangs_steps_down_and_comes_back() {
         // The broker's two directories count as two disks, and each is found out by its own first write.
         run.hosts[host].hang_disk(45_000_000);
         step_until(&mut run, 10, |run| {
-            !run.hosts[host].node().unwrap().trouble().stalled.is_empty()
+            !run.hosts[host]
+                .node()
+                .unwrap()
+                .storage_health()
+                .stalled
+                .is_empty()
         });
         step_until(&mut run, 10, |run| leads(run, host) == 0);
         writes_on(&mut run);
         step_until(&mut run, 60, is_whole);
-        assert!(run.hosts[host].node().unwrap().trouble().stalled.is_empty());
+        assert!(
+            run.hosts[host]
+                .node()
+                .unwrap()
+                .storage_health()
+                .stalled
+                .is_empty()
+        );
         audit(&mut run, WRITER);
     }
 }
@@ -49,7 +61,14 @@ fn a_leader_whose_disk_hangs_stays_if_the_others_could_not_go_on() {
         }));
     }
     pass_ms(&mut run, 20_000);
-    assert!(!run.hosts[leader].node().unwrap().trouble().stalled.is_empty());
+    assert!(
+        !run.hosts[leader]
+            .node()
+            .unwrap()
+            .storage_health()
+            .stalled
+            .is_empty()
+    );
     assert_eq!(first_partition(&run), (leader, 2));
     cluster::find_all(&mut run, &writers, |client| Box::pin(replicated::audit(client)));
     assert_eq!(run.shared.borrow().checker.failure(), None);
@@ -144,7 +163,7 @@ fn a_leader_that_reaches_only_the_controller_hands_over_and_stays_out_of_the_isr
         cut(&mut run, leader, follower);
     }
     step_until(&mut run, 10, |run| leads(run, leader) == 0);
-    assert!(run.hosts[leader].node().unwrap().trouble().is_unreachable);
+    assert!(run.hosts[leader].node().unwrap().storage_health().is_unreachable);
     writes_on(&mut run);
     let index = |run: &Run| run.hosts[3].node().unwrap().metadata_index();
     let before = index(&run);

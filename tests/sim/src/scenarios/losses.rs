@@ -49,7 +49,7 @@ pub(super) fn resume(run: &mut Run, hosts: &[HostId]) {
 }
 
 pub(super) fn health(run: &Run, host: HostId) -> klamm_broker::control_plane::metrics::StorageHealth {
-    run.hosts[host].node().unwrap().trouble()
+    run.hosts[host].node().unwrap().storage_health()
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn records_that_an_unclean_election_drops_are_kept_aside() {
     step_until(&mut run, 10, |run| first_partition(run) == (0, 1));
     resume(&mut run, &[1, 2]);
     let kept = |run: &Run| {
-        let mut losses = run.hosts[1].node()?.trouble().losses.into_iter();
+        let mut losses = run.hosts[1].node()?.storage_health().losses.into_iter();
         losses.find(|(_, note)| note.log == first_log())
     };
     step_until(&mut run, 20, |run| {

@@ -242,7 +242,7 @@ impl SimAccess {
 }
 
 /// Sends a request, unless the connection has broken: a new one would not be verified.
-async fn call_on<C: Call>(connection: &mut Client, request: &C) -> Result<C::Answer, LinkError> {
+async fn call_on<C: Call>(connection: &mut Client, request: &C) -> Result<C::Response, LinkError> {
     let lost = || LinkError::Failed(format!("a broker does not respond to {}", C::NAME));
     if !connection.is_connected() {
         return Err(lost());
@@ -267,7 +267,7 @@ pub(super) fn metadata_request(topics: Option<&[Str]>) -> MetadataRequest {
 }
 
 impl ClusterAccess for SimAccess {
-    async fn call<C: Call>(&self, broker: Option<i32>, request: &C) -> Result<C::Answer, LinkError> {
+    async fn call<C: Call>(&self, broker: Option<i32>, request: &C) -> Result<C::Response, LinkError> {
         let hosts = self.site(|site| site.hosts.clone());
         let any = || hosts.start + self.client.random(|random| random.below(hosts.len()));
         let host = broker.map_or_else(any, |id| id.unsigned_abs() as HostId);

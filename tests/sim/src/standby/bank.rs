@@ -206,8 +206,9 @@ pub(super) async fn produce(
             ..TopicProduceData::default()
         }],
     };
-    let code_of =
-        |response: &<ProduceRequest as Call>::Answer| response.responses[0].partition_responses[0].error_code;
+    let code_of = |response: &<ProduceRequest as Call>::Response| {
+        response.responses[0].partition_responses[0].error_code
+    };
     let response = call(access, access.leader(topic).await?, &request, code_of).await?;
     Ok(response.responses[0].partition_responses[0].base_offset)
 }
@@ -217,8 +218,8 @@ async fn call<C: Call>(
     access: &SimAccess,
     broker: i32,
     request: &C,
-    code_of: impl Fn(&C::Answer) -> ErrorCode,
-) -> Result<C::Answer, LinkError> {
+    code_of: impl Fn(&C::Response) -> ErrorCode,
+) -> Result<C::Response, LinkError> {
     loop {
         let response = access.call(Some(broker), request).await?;
         match code_of(&response) {

@@ -42,7 +42,11 @@ struct SimRound<'a> {
 }
 
 impl SimRound<'_> {
-    async fn call_mirror<C: Call>(&self, key: &TopicPartition, request: &C) -> Result<C::Answer, LinkError> {
+    async fn call_mirror<C: Call>(
+        &self,
+        key: &TopicPartition,
+        request: &C,
+    ) -> Result<C::Response, LinkError> {
         self.own.call(Some(self.own.leader(&key.0).await?), request).await
     }
 

@@ -147,7 +147,7 @@ impl<'a> DraftPlan<'a> {
                 id: *id,
                 role,
                 rack,
-                capacity: running.map_or(0, |broker| broker.room),
+                capacity: running.map_or(0, |broker| broker.capacity_left),
                 counts: ReplicaCounts::default(),
                 successors: vec![0; ids.len()],
                 followed: 0,

@@ -12,7 +12,7 @@ use crate::placement::Broker;
 fn cluster(racks: &[&'static str], partitions: impl IntoIterator<Item = (Vec<i32>, u64)>) -> Placement {
     let broker = |rack: &&'static str| Broker {
         rack: (!rack.is_empty()).then(|| (*rack).into()),
-        room: u64::MAX,
+        capacity_left: u64::MAX,
     };
     let partition = |(index, (replicas, size)): (i32, (Vec<i32>, u64))| Partition {
         topic: "t".into(),
@@ -95,7 +95,7 @@ fn bytes_count_and_not_only_partitions() {
 #[test]
 fn no_broker_gets_more_than_its_capacity() {
     let mut placement = cluster(&[""; 2], (0..10).map(|_| (vec![0], 2)));
-    placement.brokers.get_mut(&1).unwrap().room = 5 << 30;
+    placement.brokers.get_mut(&1).unwrap().capacity_left = 5 << 30;
     assert_eq!(apply(&mut placement.clone(), Goal::Balance(1)), 2);
     placement.drained.insert(0);
     assert!(

@@ -34,7 +34,7 @@ pub async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     let for_quorum = Admin::new(admin.cluster().sibling());
     let (quorum, reports) = tokio::join!(
         timeout(RESPONSE_TIMEOUT, for_quorum.quorum()),
-        ask_brokers(admin, &mut unseen)
+        query_brokers(admin, &mut unseen)
     );
     let has_all_brokers = unseen.is_empty();
     let quorum = match quorum {
@@ -95,11 +95,11 @@ pub async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
 }
 
 /// Asks all brokers at once.
-async fn ask_brokers(admin: &Admin, unseen: &mut Unseen) -> BrokerReports {
+async fn query_brokers(admin: &Admin, unseen: &mut Unseen) -> BrokerReports {
     let mut requests = JoinSet::new();
     for &id in admin.cluster().metadata().brokers.keys() {
         let admin = admin.clone();
-        requests.spawn(async move { (id, ask_broker(&admin, id).await) });
+        requests.spawn(async move { (id, query_broker(&admin, id).await) });
     }
     let mut all = BrokerReports::default();
     for (id, report) in requests.join_all().await {
@@ -115,18 +115,18 @@ async fn ask_brokers(admin: &Admin, unseen: &mut Unseen) -> BrokerReports {
     all
 }
 
-async fn ask_broker(admin: &Admin, id: i32) -> Result<BrokerReports, String> {
+async fn query_broker(admin: &Admin, id: i32) -> Result<BrokerReports, String> {
     let cluster = admin.cluster();
     // This one is quick. The logs of a large broker may then take longer.
     let request = DescribeClusterRequest {
         include_old_clients: true,
         ..DescribeClusterRequest::default()
     };
-    let described = timeout(RESPONSE_TIMEOUT, cluster.ask(id, &request)).await;
+    let described = timeout(RESPONSE_TIMEOUT, cluster.call(id, &request)).await;
     let described = described
         .map_err(|_| SILENT)?
         .map_err(|error| error.to_string())?;
-    let dirs = cluster.ask(id, &DescribeLogDirsRequest { topics: None }).await;
+    let dirs = cluster.call(id, &DescribeLogDirsRequest { topics: None }).await;
     let dirs = dirs.map_err(|error| error.to_string())?;
     if !dirs.error_code.is_none() {
         return Err(format!("its log directories: {}", dirs.error_code.name()));

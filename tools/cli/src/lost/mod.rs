@@ -115,7 +115,7 @@ impl LostArgs {
         for dir in &self.dirs {
             losses.extend(find_losses(dir).map_err(|error| {
                 let advice = "run this on the broker's machine, and name its log.dirs with --dir";
-                Failure::Said(format!("cannot read {}: {error}\n{advice}", dir.display()))
+                Failure::Message(format!("cannot read {}: {error}\n{advice}", dir.display()))
             })?);
         }
         losses.sort_by_cached_key(|loss| (loss.topic.clone(), loss.partition, loss.lost_ms));
@@ -126,7 +126,7 @@ impl LostArgs {
         let mut losses = self.all_losses()?;
         losses.retain(|loss| loss.topic == topic && !loss.segments.is_empty());
         if losses.is_empty() {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "no records of {topic} were set aside here\n`klamm lost list` shows the losses; each broker has its own"
             )));
         }
@@ -151,7 +151,7 @@ impl LostArgs {
         let unnamed = losses.iter().filter(|loss| !self.dirs.contains(&loss.path));
         let times_ms = unnamed.filter_map(|loss| loss.lost_ms);
         match times_ms.clone().min().zip(times_ms.max()) {
-            Some((first, last)) if last - first > ONE_ACCIDENT_MS => Err(Failure::Said(format!(
+            Some((first, last)) if last - first > ONE_ACCIDENT_MS => Err(Failure::Message(format!(
                 "the losses are from {} to {}\nname the folders to append with --dir; `klamm lost list` shows them",
                 iso(first),
                 iso(last)
@@ -221,16 +221,16 @@ async fn prepare_target(
 ) -> Result<(), Failure> {
     // A drill would take the records, and discard them at its end.
     if is_standby(admin).await {
-        return Err(Failure::Said(
+        return Err(Failure::Message(
             "this cluster is a read-only standby\nwrite the records to its primary, with --bootstrap PRIMARY"
                 .to_owned(),
         ));
     }
     match admin.topic(target).await {
-        Ok(_) if !restore.append => Err(Failure::Said(format!(
+        Ok(_) if !restore.append => Err(Failure::Message(format!(
             "topic {target} exists, and may have these records already\nname another with --to, or add them with --append"
         ))),
-        Ok(found) if !found.partitions.contains_key(&last_partition) => Err(Failure::Said(format!(
+        Ok(found) if !found.partitions.contains_key(&last_partition) => Err(Failure::Message(format!(
             "topic {target} lacks partition {last_partition}\nadd partitions with `klamm topic alter`, or name another topic with --to"
         ))),
         Ok(_) => Ok(()),
@@ -301,7 +301,7 @@ fn report_left_out(reader: &LossReader) -> Result<(), Failure> {
     }
     let lines = reader.damage.iter();
     let lines = lines.map(|(segment, error)| format!("some records of {segment} cannot be read: {error}\n"));
-    Err(Failure::Said(
+    Err(Failure::Message(
         String::from_iter(lines) + "another replica may have them",
     ))
 }

@@ -107,7 +107,7 @@ impl HistoryArgs {
             }
             if !topics.is_dry_run {
                 state.store(changes).await.map_err(|error| {
-                    Failure::Said(format!(
+                    Failure::Message(format!(
                         "--start-from and --own-retention are stored in the topic {TOPIC}: {error}"
                     ))
                 })?;

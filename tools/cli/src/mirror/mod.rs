@@ -151,10 +151,10 @@ pub async fn run(arguments: Mirror) -> Result<(), Failure> {
         ended = follow(arguments, &gaps) => ended,
         () = signals.next() => match gaps.differing.get() {
             // Exit with an error: after success, the caller would assume that the other cluster can be shut down.
-            _ if is_switch => Err(Failure::Said("stopped before the switch was complete".to_owned())),
-            _ if is_once => Err(Failure::Said("stopped before the copy was complete".to_owned())),
+            _ if is_switch => Err(Failure::Message("stopped before the switch was complete".to_owned())),
+            _ if is_once => Err(Failure::Message("stopped before the copy was complete".to_owned())),
             0 => fail_for(&gaps.lines()),
-            count => Err(Failure::Said(format!("the copy of {} had stopped", counted(count)))),
+            count => Err(Failure::Message(format!("the copy of {} had stopped", counted(count)))),
         },
     }
 }
@@ -162,7 +162,7 @@ pub async fn run(arguments: Mirror) -> Result<(), Failure> {
 fn fail_for(problems: &[String]) -> Result<(), Failure> {
     match problems {
         [] => Ok(()),
-        problems => Err(Failure::Said(problems.join("\n"))),
+        problems => Err(Failure::Message(problems.join("\n"))),
     }
 }
 
@@ -176,7 +176,7 @@ async fn follow(arguments: Mirror, gaps: &CopyGaps) -> Result<(), Failure> {
             .then(|| schemas::TOPIC.to_string()),
     );
     let selection = TopicSelection::new(&arguments.topics, &excluded)
-        .map_err(|invalid| Failure::Said(invalid.to_string()))?;
+        .map_err(|invalid| Failure::Message(invalid.to_string()))?;
     let Some(from) = &arguments.from else {
         return switch_without_source(&arguments.connection.admin().await?, &selection).await;
     };
@@ -298,7 +298,7 @@ async fn copy_without_topics(
 /// Fails if the cluster is a standby, whose link has the mirrors. A user who may not see that finds it out later.
 async fn refuse_standby(destination: &Admin) -> Result<(), Failure> {
     match is_standby(destination).await {
-        true => Err(Failure::Said(
+        true => Err(Failure::Message(
             "this cluster is a standby: `klamm standby failover` opens it".to_owned(),
         )),
         false => Ok(()),
@@ -308,7 +308,7 @@ async fn refuse_standby(destination: &Admin) -> Result<(), Failure> {
 /// Fails if the source is in a drill, as its topics have the records of test clients then.
 async fn refuse_drill(source: &Admin) -> Result<(), Failure> {
     match has_drill(source).await {
-        true => Err(Failure::Said(
+        true => Err(Failure::Message(
             "--from: a drill runs in that cluster, so it has test records: `klamm standby drill end` discards them".to_owned(),
         )),
         false => Ok(()),
@@ -334,7 +334,7 @@ async fn connect_to(
             error => error.retriable(),
         };
         if !waits_for_broker || !may_pass {
-            return Err(Failure::Said(format!("{option}: {error}")));
+            return Err(Failure::Message(format!("{option}: {error}")));
         }
         if !std::mem::replace(&mut is_told, true) {
             eprintln!("klamm: {option}: {error}; waiting for it");

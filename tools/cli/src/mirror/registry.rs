@@ -52,7 +52,7 @@ impl RegistryCopy {
             .unwrap_or_default();
         let import = klamm_registry::RegistryImport::new(url, &settings, destination.options().clone());
         Ok(RegistryCopy {
-            import: import.map_err(|problem| Failure::Said(format!("--from-registry: {problem}")))?,
+            import: import.map_err(|problem| Failure::Message(format!("--from-registry: {problem}")))?,
             state: klamm_mirror_shell::copy::state::MirrorState::silent(klamm_client::Admin::new(
                 destination.sibling(),
             )),
@@ -95,7 +95,7 @@ impl RegistryCopy {
 #[cfg(not(feature = "registry"))]
 impl RegistryCopy {
     pub fn new(_url: &str, _source_access: &Access, _destination: &Cluster) -> Result<RegistryCopy, Failure> {
-        Err(Failure::Said(
+        Err(Failure::Message(
             "--from-registry needs a build with the feature `registry`".to_owned(),
         ))
     }

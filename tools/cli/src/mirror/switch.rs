@@ -55,14 +55,14 @@ pub async fn open_all(
 }
 
 fn no_mirror() -> Failure {
-    Failure::Said("no topic is a mirror".to_owned())
+    Failure::Message("no topic is a mirror".to_owned())
 }
 
 /// Fails the switch if there is a reason.
 fn refuse(reasons: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     match Vec::from_iter(reasons).join("\n") {
         reasons if reasons.is_empty() => Ok(()),
-        reasons => Err(Failure::Said(format!("nothing was switched: {reasons}"))),
+        reasons => Err(Failure::Message(format!("nothing was switched: {reasons}"))),
     }
 }
 
@@ -126,7 +126,7 @@ impl MirrorSession {
             .map(|(name, mirror)| (name.clone(), mirror.id));
         open_all(&self.topics.destination, &self.state, &mirrors.collect(), &ends).await?;
         match written_between(&ends, &self.source_ends().await?) {
-            Some(topics) => Err(Failure::Said(format!(
+            Some(topics) => Err(Failure::Message(format!(
                 "the mirrors are open, but a producer has written to the source meanwhile. Those records were not \
                  copied: {topics}"
             ))),
@@ -164,7 +164,7 @@ impl MirrorSession {
             counted(self.topics.mirrors.len())
         );
         match findings.refusal(&self.accepted) {
-            Some(advice) => Err(Failure::Said(format!(
+            Some(advice) => Err(Failure::Message(format!(
                 "nothing was changed, and a switch would fail: {advice}"
             ))),
             None => Ok(()),

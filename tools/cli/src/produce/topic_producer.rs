@@ -101,7 +101,7 @@ impl TopicProducer {
             Err(error) if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) => Err(SendError::TooLarge),
             // A broker closes the connection when a request is too large, and says nothing.
             Err(Error::TimedOut { last, .. }) if matches!(*last, Error::Connection { .. }) => {
-                Err(SendError::Failed(Failure::Said(format!(
+                Err(SendError::Failed(Failure::Message(format!(
                     "a record of {bytes} bytes was not acknowledged: {last}\n\
                      if the broker runs, its socket.request.max.bytes may be less than that"
                 ))))

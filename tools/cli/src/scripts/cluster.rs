@@ -92,7 +92,7 @@ impl CubCommand {
                 let url = format!("http://{host}:{port}/config");
                 while let Err(error) = web::get(None, &url, None).await {
                     if Instant::now() >= deadline {
-                        return Err(Failure::Said(format!("{url}: {error}")));
+                        return Err(Failure::Message(format!("{url}: {error}")));
                     }
                     sleep(PAUSE).await;
                 }
@@ -113,7 +113,7 @@ pub async fn api_versions(server: &Server) -> Result<(), Failure> {
         ..Default::default()
     };
     for (id, broker) in &admin.cluster().metadata().brokers {
-        let reported = match admin.cluster().ask(*id, &request).await {
+        let reported = match admin.cluster().call(*id, &request).await {
             Ok(response) => {
                 let apis = response.api_keys.iter();
                 let apis: Vec<String> = apis

@@ -174,7 +174,7 @@ impl Configs {
             [_] | [("users", _), ("clients", _)] | [("clients", _), ("users", _)] => return Ok(parts),
             _ => "only the entity types users and clients can be combined",
         };
-        Err(Failure::Said(problem.to_owned()))
+        Err(Failure::Message(problem.to_owned()))
     }
 
     async fn describe(&self, admin: &Admin, kind: &str, name: Option<&str>) -> Result<(), Failure> {
@@ -196,7 +196,11 @@ impl Configs {
                     .chain([DEFAULT.to_owned()])
                     .collect()
             }
-            _ => return Err(Failure::Said(format!("--entity-type {kind} needs --entity-name"))),
+            _ => {
+                return Err(Failure::Message(format!(
+                    "--entity-type {kind} needs --entity-name"
+                )));
+            }
         };
         for name in names {
             let resource = resource(kind, &name)?;
@@ -242,11 +246,15 @@ impl Configs {
 fn resource(kind: &str, name: &str) -> Result<ConfigResource, Failure> {
     let id = || {
         name.parse()
-            .map_err(|_| Failure::Said(format!("{name} is not a broker id")))
+            .map_err(|_| Failure::Message(format!("{name} is not a broker id")))
     };
     Ok(match (kind, name) {
         ("brokers", DEFAULT) => ConfigResource::AllBrokers,
-        (_, DEFAULT) => return Err(Failure::Said(format!("{kind} have no default entity: name one"))),
+        (_, DEFAULT) => {
+            return Err(Failure::Message(format!(
+                "{kind} have no default entity: name one"
+            )));
+        }
         ("topics", _) => ConfigResource::Topic(name.into()),
         ("brokers", _) => ConfigResource::Broker(id()?),
         ("broker-loggers", _) => ConfigResource::Loggers(id()?),
@@ -277,7 +285,7 @@ async fn alter_quotas(
     let mut ops = Vec::new();
     for (name, value) in &added.0 {
         // The value is not repeated: it may be a password for an entity that can have none.
-        let wrong = |_| Failure::Said(format!("{name} is not a quota with a numeric value"));
+        let wrong = |_| Failure::Message(format!("{name} is not a quota with a numeric value"));
         ops.push(OpData {
             key: name.as_str().into(),
             value: value.trim().parse().map_err(wrong)?,
@@ -291,7 +299,7 @@ async fn alter_quotas(
             .filter(|entry| quota::belongs_to(entry, &entity))
             .flat_map(|entry| &entry.values);
         if !own.any(|quota| &*quota.key == *name) {
-            return Err(Failure::Said(format!("the entity has no quota {name}")));
+            return Err(Failure::Message(format!("the entity has no quota {name}")));
         }
         ops.push(OpData {
             key: (*name).into(),
@@ -322,7 +330,7 @@ async fn alter_user(admin: &Admin, user: &Str, added: &Properties, deleted: &[&s
 fn scram(name: &str) -> Result<ScramHash, Failure> {
     match Mechanism::from_name(name) {
         Some(Mechanism::Scram(hash)) => Ok(hash),
-        _ => Err(Failure::Said(format!(
+        _ => Err(Failure::Message(format!(
             "{name} cannot be changed together with a password"
         ))),
     }
@@ -342,7 +350,7 @@ fn credential(text: &str) -> Result<(u32, Secret), Failure> {
         (Some(iterations @ ITERATIONS_MIN..=ITERATIONS_MAX), Some(password)) if !password.is_empty() => {
             Ok((iterations, Secret::new(password.to_owned())))
         }
-        _ => Err(Failure::Said(format!(
+        _ => Err(Failure::Message(format!(
             "a credential is [password=TEXT] or [iterations=NUMBER,password=TEXT], with {ITERATIONS_MIN} to \
              {ITERATIONS_MAX} iterations"
         ))),
@@ -419,7 +427,7 @@ fn pairs(text: &str) -> Result<Vec<(String, String)>, Failure> {
         .collect::<Option<_>>();
     let expected =
         "--add-config takes a comma-separated list of NAME=VALUE; put a value with commas in square brackets";
-    pairs.ok_or_else(|| Failure::Said(expected.to_owned()))
+    pairs.ok_or_else(|| Failure::Message(expected.to_owned()))
 }
 
 fn singular(kind: &str) -> &str {

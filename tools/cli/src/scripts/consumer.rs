@@ -165,12 +165,12 @@ impl ConsoleConsumer {
             (Some("earliest"), _) | (None, true) => TimeSpec::Earliest,
             (Some("latest") | None, false) => TimeSpec::Latest,
             (Some(other), true) => {
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "--from-beginning contradicts auto.offset.reset={other}"
                 )));
             }
             (Some(other), false) => {
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "auto.offset.reset={other} is not supported: earliest and latest are"
                 )));
             }
@@ -183,7 +183,7 @@ impl ConsoleConsumer {
             Some("read_committed") => true,
             Some("read_uncommitted") | None => false,
             Some(other) => {
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "the isolation level is read_committed or read_uncommitted, not {other}"
                 )));
             }
@@ -199,14 +199,14 @@ impl ConsoleConsumer {
     fn group(&self, settings: &Properties) -> Result<GroupOptions, Failure> {
         let named = match (self.group.as_deref(), settings.text("group.id")) {
             (Some(one), Some(other)) if one != other => {
-                return Err(Failure::Said(format!(
+                return Err(Failure::Message(format!(
                     "--group {one} contradicts group.id={other}"
                 )));
             }
             (one, other) => one.or(other),
         };
         if named.is_some() && self.partition.is_some() {
-            return Err(Failure::Said(
+            return Err(Failure::Message(
                 "a group cannot be combined with --partition".to_owned(),
             ));
         }
@@ -288,7 +288,7 @@ impl Sink for Output {
                         record.topic, record.partition, record.offset
                     );
                     if !self.skips {
-                        return Err(Failure::Said(message));
+                        return Err(Failure::Message(message));
                     }
                     eprintln!("klamm: {message}");
                 }

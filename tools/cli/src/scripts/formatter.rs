@@ -61,7 +61,7 @@ impl Formatter {
             .into_iter()
             .find(|name| properties.flag(name) == Some(true))
         {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "the property {name} is not supported: remove it"
             )));
         }
@@ -137,7 +137,7 @@ impl Deserializer {
             Some("IntegerDeserializer") => Ok(Deserializer::Integer),
             Some("LongDeserializer") => Ok(Deserializer::Long),
             Some("DoubleDeserializer") => Ok(Deserializer::Double),
-            _ => Err(Failure::Said(format!(
+            _ => Err(Failure::Message(format!(
                 "the deserializer {class} is not supported: those for String, Integer, Long and Double are, and \
                  `klamm consume --decode` reads records with schemas"
             ))),

@@ -395,7 +395,7 @@ impl Groups {
                 _ if self.to_current => {}
                 _ => {
                     let (topic, partition) = topic_partition;
-                    return Err(Failure::Said(format!(
+                    return Err(Failure::Message(format!(
                         "group {group} has no offset to shift in {topic}-{partition}"
                     )));
                 }
@@ -435,7 +435,7 @@ impl Groups {
             None => vec![text.clone()],
         });
         let topics: Result<Vec<_>, _> = each.map(|text| topic_or_partition(&text)).collect();
-        chosen(admin, &topics.map_err(Failure::Said)?).await
+        chosen(admin, &topics.map_err(Failure::Message)?).await
     }
 }
 
@@ -495,7 +495,9 @@ fn filter<'a>(option: &str, named: Option<&str>, all: &[&'a str]) -> Result<Vec<
             .iter()
             .copied()
             .find(|known| known.eq_ignore_ascii_case(word.trim()));
-        found.ok_or_else(|| Failure::Said(format!("{option} {word}: one of {} is expected", all.join(", "))))
+        found.ok_or_else(|| {
+            Failure::Message(format!("{option} {word}: one of {} is expected", all.join(", ")))
+        })
     };
     named.split(',').map(find).collect()
 }

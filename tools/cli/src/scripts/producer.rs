@@ -42,7 +42,7 @@ impl ConsoleProducer {
         )?)?;
         let mut settings = self.server.settings(&self.command_property)?;
         let set = settings.text("compression.type").map(produce::codec).transpose();
-        let set = set.map_err(|problem| Failure::Said(format!("compression.type: {problem}")))?;
+        let set = set.map_err(|problem| Failure::Message(format!("compression.type: {problem}")))?;
         let compression = self.compression_codec.or(set).unwrap_or_default();
         let admin = self.server.client("console-producer", &mut settings).await?;
         let split = |line, record: &mut ProducerRecord| reader.split(line, record);
@@ -76,7 +76,7 @@ impl Reader {
             "ignore.error",
         ]);
         let separator = |name: &str, usual: &str| match properties.text(name).unwrap_or(usual) {
-            "" => Err(Failure::Said(format!("{name} is empty"))),
+            "" => Err(Failure::Message(format!("{name} is empty"))),
             text => Ok(text.to_owned()),
         };
         let is_on = |name| properties.flag(name) == Some(true);
@@ -86,7 +86,7 @@ impl Reader {
                 .then(|| separator("headers.delimiter", "\t"))
                 .transpose()?,
             between_headers: between_headers
-                .map_err(|error| Failure::Said(format!("headers.separator: {error}")))?,
+                .map_err(|error| Failure::Message(format!("headers.separator: {error}")))?,
             after_header_name: separator("headers.key.separator", ":")?,
             after_key: is_on("parse.key")
                 .then(|| separator("key.separator", "\t"))

@@ -39,7 +39,7 @@ pub struct Properties(pub BTreeMap<String, String>);
 impl Properties {
     /// Those of a file, and those of the command line, which win.
     pub fn read(file: Option<&Path>, typed: &[(String, String)]) -> Result<Properties, Failure> {
-        let read = file.map(properties::read).transpose().map_err(Failure::Said)?;
+        let read = file.map(properties::read).transpose().map_err(Failure::Message)?;
         let read = read.into_iter().flatten().map(|set| (set.name, set.value));
         Ok(Properties(read.chain(typed.iter().cloned()).collect_map()))
     }
@@ -93,7 +93,7 @@ impl Server {
                 .is_some_and(|value| !matches!(value.trim(), "" | "false"))
         };
         if let Some(name) = REFUSED.into_iter().find(is_set) {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "the client's setting {name} is not supported: remove it"
             )));
         }
@@ -112,7 +112,7 @@ impl Server {
         settings: &Properties,
     ) -> Result<Admin, Failure> {
         let deadline = Instant::now() + timeout;
-        let secured = secure_dialer(&settings.0).map_err(|error| Failure::Said(error.to_string()))?;
+        let secured = secure_dialer(&settings.0).map_err(|error| Failure::Message(error.to_string()))?;
         let options = Options {
             bootstrap: self.addresses(),
             client_id: settings.text("client.id").unwrap_or("klamm").into(),
@@ -123,7 +123,9 @@ impl Server {
             let failure = match connect_with(options.clone(), self.command_config.is_some()).await {
                 Ok(cluster) => match cluster.metadata().brokers.len() {
                     found if found >= brokers => return Ok(Admin::new(cluster)),
-                    found => Failure::Said(format!("{found} of {brokers} brokers have joined the cluster")),
+                    found => {
+                        Failure::Message(format!("{found} of {brokers} brokers have joined the cluster"))
+                    }
                 },
                 Err(failure @ Failure::Cluster(Error::Address(_))) => return Err(failure),
                 Err(failure) => failure,

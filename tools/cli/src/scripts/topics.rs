@@ -220,7 +220,7 @@ async fn eligible_replicas(admin: &Admin, name: &Str) -> BTreeMap<i32, String> {
         ..Default::default()
     };
     let mut columns = BTreeMap::new();
-    while let Ok(response) = admin.cluster().ask_any(&request).await {
+    while let Ok(response) = admin.cluster().call_any(&request).await {
         let before = columns.len();
         for partition in response.topics.into_iter().flat_map(|topic| topic.partitions) {
             let [now, last] = [partition.eligible_leader_replicas, partition.last_known_elr]
@@ -244,7 +244,7 @@ fn replicas(text: &str) -> Result<Vec<Vec<i32>>, Failure> {
         .split(',')
         .map(|ids| ids.split(':').map(|id| id.trim().parse().ok()).collect());
     let wrong = || {
-        Failure::Said(format!(
+        Failure::Message(format!(
             "--replica-assignment {text}: ids such as 1:2,2:3 are expected"
         ))
     };

@@ -72,7 +72,7 @@ fn topic_pattern(text: &str) -> Result<String, String> {
 }
 
 fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
-    Err(Failure::Said(reason.into()))
+    Err(Failure::Message(reason.into()))
 }
 
 /// The addresses of all brokers, so that a link survives the loss of the first.
@@ -148,7 +148,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         command_config: arguments.from_config.clone(),
     };
     let connected = connect(&arguments.from, &access).await;
-    let there = connected.map_err(|failure| Failure::Said(format!("--from: {}", failure.in_words())))?;
+    let there = connected.map_err(|failure| Failure::Message(format!("--from: {}", failure.in_words())))?;
     let (here, peer) = (own.cluster().await?, ClientAccess::of(there.clone()));
     if own.cluster_id == peer.cluster_id {
         return refused("--from and --bootstrap name clusters with the same id");
@@ -186,7 +186,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     find_uncopied(&primary, &Admin::new(here.clone()), is_peer_klamm)
         .await
         .check(&[])
-        .map_err(Failure::Said)?;
+        .map_err(Failure::Message)?;
     let dry_run = || {
         let excluded = topics
             .keys()
@@ -212,7 +212,8 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         read_settings(arguments.from_config.as_deref())?,
     );
     let definition = LinkDefinition::new(own_end, peer_end, excluded_topics);
-    let unusable = |error| Failure::Said(format!("--back-config, which defaults to --from-config: {error}"));
+    let unusable =
+        |error| Failure::Message(format!("--back-config, which defaults to --from-config: {error}"));
     definition.own.options().map_err(unusable)?;
     if let Some(other) = role.peer_id.as_ref().filter(|other| **other != peer.cluster_id) {
         return refused(format!(

@@ -27,7 +27,7 @@ pub enum DrillAction {
 pub async fn run_action(own: &ClientAccess, action: DrillAction) -> Result<(), Failure> {
     let journal = link_journal(own).await?;
     if journal.state.phase.is_primary() {
-        return Err(Failure::Said(
+        return Err(Failure::Message(
             "this cluster is the primary: name the standby with --bootstrap".to_owned(),
         ));
     }
@@ -41,7 +41,7 @@ pub async fn run_action(own: &ClientAccess, action: DrillAction) -> Result<(), F
 pub async fn check_no_drill(own: &ClientAccess) -> Result<(), Failure> {
     let journal = LinkJournal::read(own).await?;
     match journal.is_some_and(|journal| journal.has_drill() && journal.state.cluster_id == own.cluster_id) {
-        true => Err(Failure::Said(
+        true => Err(Failure::Message(
             "a drill runs in this cluster: `klamm standby drill end` ends it".to_owned(),
         )),
         false => Ok(()),
@@ -54,7 +54,7 @@ async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -
         None => plan_log_ends(own, &journal.state, &journal.state.notes.absent, false).await?,
     };
     if let Some(refusal) = drill_refusal(&plan) {
-        return Err(Failure::Said(format!("no drill is possible: {refusal}")));
+        return Err(Failure::Message(format!("no drill is possible: {refusal}")));
     }
     eprintln!(
         "klamm: every client that reaches this cluster becomes a test client, and the drill's end deletes its records"
@@ -82,7 +82,7 @@ async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -
             .failure
             .as_deref()
             .unwrap_or("another command has ended it");
-        return Err(Failure::Said(format!("there is no drill: {reason}")));
+        return Err(Failure::Message(format!("there is no drill: {reason}")));
     }
     println!(
         "this cluster is open for test clients, at the cut of {}",
@@ -96,7 +96,7 @@ async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -
 
 async fn end_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -> Result<(), Failure> {
     if !journal.has_drill() {
-        return Err(Failure::Said("no drill runs in this cluster".to_owned()));
+        return Err(Failure::Message("no drill runs in this cluster".to_owned()));
     }
     if !execute {
         println!(
@@ -129,5 +129,5 @@ async fn await_link(
     }
     let mut lines = vec!["the link has not finished, and goes on: `klamm standby` shows it".to_owned()];
     lines.extend(link_progress(own).await?.unwrap_or_default().problems);
-    Err(Failure::Said(lines.join("\n")))
+    Err(Failure::Message(lines.join("\n")))
 }

@@ -53,7 +53,7 @@ pub async fn show_ends(own: &ClientAccess, format: Format) -> Result<(), Failure
     let state = link_journal(own).await?.state.clone();
     if !state.phase.is_primary() || state.generation == 0 {
         let reason = "no failover has made this cluster the primary. `klamm standby failover` shows the ends of the next one";
-        return Err(Failure::Said(reason.to_owned()));
+        return Err(Failure::Message(reason.to_owned()));
     }
     Ok(ends_table(&failover_ends(own, state.generation).await?).show(format)?)
 }

@@ -57,7 +57,7 @@ async fn wait_for(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Err(Failure::Said(format!("{late}{}", problems(own).await)))
+    Err(Failure::Message(format!("{late}{}", problems(own).await)))
 }
 
 async fn standby_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
@@ -67,7 +67,7 @@ async fn standby_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
     }
     let reason = transition(stored_role(own).await?);
     let reason = reason.unwrap_or("this cluster is the primary: name the standby with --bootstrap");
-    Err(Failure::Said(reason.to_owned()))
+    Err(Failure::Message(reason.to_owned()))
 }
 
 /// Waits until the standby has all that the primary has acknowledged so far: a cut, and its users, ACLs, quotas and settings.
@@ -87,13 +87,13 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
     await_catching_up(own, timeout.saturating_sub(began.elapsed())).await;
     let journal = standby_journal(own).await?;
     if let Some(line) = absent_partitions(&journal.state.notes.absent) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "{line}\na failover would keep all that the other partitions had when this command began"
         )));
     }
     let progress = progress_since_cut(own, &journal).await?;
     if let Some(problem) = (progress.problems.iter()).find(|line| line.starts_with(INCOMPLETE_MIRROR)) {
-        return Err(Failure::Said(problem.clone()));
+        return Err(Failure::Message(problem.clone()));
     }
     let exceptions = match progress.warnings.is_empty() {
         true => "",
@@ -180,7 +180,7 @@ fn check_no_new_copy(absent: &AbsentTopics, has_failed_over: bool) -> Result<(),
     };
     let topics = absent.iter().filter(|(_, topic)| topic.is_copied_again);
     match listed(sentence, topics.map(|(name, _)| name.clone())) {
-        Some(line) => Err(Failure::Said(format!("{line}\n{advice}"))),
+        Some(line) => Err(Failure::Message(format!("{line}\n{advice}"))),
         None => Ok(()),
     }
 }
@@ -242,7 +242,7 @@ async fn report_losses(
     plan.leave_out_deleted(journal);
     let progress = link_progress(own).await?;
     if let Some(refusal) = &plan.refusal {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "{refusal}\n--keep-all opens the topics as they are, and may tear transactions"
         )));
     }
@@ -405,7 +405,7 @@ async fn take_over(own: &ClientAccess, keeps_all: bool) -> Result<LinkJournal, F
     );
     let journal = wait_for(own, wait, has_ended).await?;
     if let Some(failure) = &journal.state.failure {
-        return Err(Failure::Said(format!("there was no failover: {failure}")));
+        return Err(Failure::Message(format!("there was no failover: {failure}")));
     }
     eprintln!("klamm: this cluster is the primary now");
     if journal.state.is_peer_klamm {
@@ -420,12 +420,12 @@ async fn check_way_back(own: &ClientAccess) -> Result<(), Failure> {
     match probe_way_back(own).await? {
         ProbeOutcome::Reached => {}
         ProbeOutcome::NotRelayed(reason) => {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "nothing was switched, as the primary cannot be asked: {reason}\nif it is lost, use `klamm standby failover`"
             )));
         }
         ProbeOutcome::Failed(reason) => {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "nothing was switched, as the primary does not reach this cluster, and could not follow it: {reason}\n`klamm standby \
                  create` with --back or --back-config changes its way, and --one-way switches all the same"
             )));
@@ -462,7 +462,7 @@ pub async fn switch(
     let mut plan = (plan_failover(own, state, state.is_peer_klamm).await).unwrap_or_default();
     plan.leave_out_deleted(&journal);
     if let Some(refusal) = plan.switch_refusal() {
-        return Err(Failure::Said(format!("nothing was switched: {refusal}")));
+        return Err(Failure::Message(format!("nothing was switched: {refusal}")));
     }
     let mut progress = progress_since_cut(own, &journal).await?;
     let findings = take_missing(&mut progress, unix_ms());
@@ -485,10 +485,10 @@ pub async fn switch(
         findings
             .check(accepted)
             .err()
-            .map(|refusal| Failure::Said(refusal).in_words()),
+            .map(|refusal| Failure::Message(refusal).in_words()),
     );
     if !refusals.is_empty() {
-        return Err(Failure::Said(refusals.join("\n")));
+        return Err(Failure::Message(refusals.join("\n")));
     }
     if !execute {
         match state.is_peer_klamm {
@@ -508,7 +508,7 @@ pub async fn switch(
             "nothing was switched: {failure}\nthe primary may be read-only until the link reaches it"
         );
         wait_for(own, (100 * PAUSE, &late), |journal| journal.state.phase.copies()).await?;
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "nothing was switched: {failure}{}",
             problems(own).await
         )));

@@ -83,7 +83,7 @@ enum StandbyAction {
 
 impl From<LinkError> for Failure {
     fn from(error: LinkError) -> Failure {
-        Failure::Said(error.to_string())
+        Failure::Message(error.to_string())
     }
 }
 

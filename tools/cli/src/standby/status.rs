@@ -56,7 +56,7 @@ pub async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
     let role = cluster_role(own, None).await?;
     let none = "this cluster has no link: `klamm standby create --from HOST:PORT` makes it a standby";
     let state = LinkState {
-        peer_id: role.peer_id.ok_or_else(|| Failure::Said(none.to_owned()))?,
+        peer_id: role.peer_id.ok_or_else(|| Failure::Message(none.to_owned()))?,
         generation: role.generation,
         phase: LinkPhase::Primary,
         ..LinkState::default()
@@ -74,7 +74,7 @@ pub async fn link_progress(own: &ClientAccess) -> Result<Option<MirrorProgress>,
 pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     let role = cluster_role(own, None).await?;
     if role.is_standby && !role.has_link {
-        return Err(Failure::Said(FENCED.to_owned()));
+        return Err(Failure::Message(FENCED.to_owned()));
     }
     let journal = link_journal(own).await?;
     let state = &journal.state;
@@ -83,12 +83,12 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     if state.phase.is_primary()
         && let Some(reason) = transition(stored).filter(|_| !stored.lacks_confirmation())
     {
-        return Err(Failure::Said(reason.to_owned()));
+        return Err(Failure::Message(reason.to_owned()));
     }
     if !role.has_link && !state.phase.is_primary() {
         let reason =
             "this cluster was a standby, but its brokers run no link. Run `klamm standby create` again";
-        return Err(Failure::Said(reason.to_owned()));
+        return Err(Failure::Message(reason.to_owned()));
     }
     let progress = link_progress(own)
         .await?
@@ -127,7 +127,7 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     }
     report.show(format)?;
     if let Some(reason) = transition(stored).filter(|_| stored.lacks_confirmation()) {
-        return Err(Failure::Said(reason.to_owned()));
+        return Err(Failure::Message(reason.to_owned()));
     }
     if !role.has_link {
         return Ok(());
@@ -154,7 +154,7 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     }
     match problems.is_empty() {
         true => Ok(()),
-        false => Err(Failure::Said(problems.join("\n"))),
+        false => Err(Failure::Message(problems.join("\n"))),
     }
 }
 

@@ -30,13 +30,13 @@ pub async fn change(
     admin.topic(name).await?;
     let placement = moves::settled_placement(admin, confirm).await?;
     if admin.moving_topics().await?.contains(name) {
-        return Err(Failure::Said(format!(
+        return Err(Failure::Message(format!(
             "replicas of {name} are moving, and wait for a broker that is down: start it, or drain it if it is permanently lost"
         )));
     }
     let plan = moves::plan(admin, &placement, Goal::Replicas(name, factor)).await?;
     let min_insync = min_insync_replicas(admin, name, factor).await?;
-    check_plan(&plan, &admin.topic(name).await?, min_insync).map_err(Failure::Said)?;
+    check_plan(&plan, &admin.topic(name).await?, min_insync).map_err(Failure::Message)?;
     moves::show(&plan, format)?;
     if plan.is_empty() {
         return Ok(());
@@ -137,7 +137,7 @@ async fn check_result(admin: &Admin, name: &Str, factor: usize) -> Result<(), Fa
         }
         tokio::time::sleep(CHECK_PAUSE).await;
     }
-    Err(Failure::Said(format!(
+    Err(Failure::Message(format!(
         "not all partitions of {name} have {factor} replicas, as the topic has changed meanwhile: run the command again"
     )))
 }

@@ -251,7 +251,7 @@ impl Backup {
     /// The oldest and the newest timestamp of the batches in a log's first and last chunk. It reads nothing of the tier,
     /// whose objects a restore may not need, and leaves errors to the download.
     pub fn chunk_timestamps(&self, log: &LogBackup) -> Option<(i64, i64)> {
-        let chunks = [log.pieces.first()?, log.pieces.last()?];
+        let chunks = [log.chunks.first()?, log.chunks.last()?];
         let starts = BTreeSet::from(chunks.map(|chunk| chunk.start.max(log.start).max(log.pointer().end)));
         let batches = starts.into_iter().flat_map(|from| {
             let mut source = BackupSource::new(&self.bucket, &self.name.cluster_id, (log, &[]), from);
@@ -309,7 +309,7 @@ impl Backup {
 
 /// The approximate size of a log's batches: the bytes in its chunks, and those in its tier.
 pub(crate) fn size_bytes(log: &LogBackup) -> (u64, u64) {
-    let chunks = log.pieces.iter().map(|chunk| chunk.bytes.unsigned_abs());
+    let chunks = log.chunks.iter().map(|chunk| chunk.bytes.unsigned_abs());
     (chunks.sum(), log.pointer().size_bytes())
 }
 

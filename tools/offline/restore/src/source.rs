@@ -58,7 +58,7 @@ impl<'a> BackupSource<'a> {
         let Some(chunk) = self.chunk() else {
             return Ok(None);
         };
-        self.chunk_log.pieces = vec![chunk.clone()];
+        self.chunk_log.chunks = vec![chunk.clone()];
         let batches =
             BackupReader::new(self.bucket, self.cluster_id, (&self.chunk_log, &[]), self.next).read()?;
         self.next = chunk.end;
@@ -67,8 +67,8 @@ impl<'a> BackupSource<'a> {
 
     fn chunk(&self) -> Option<&'a BackupChunk> {
         let log: &'a LogBackup = self.log;
-        let read = log.pieces.partition_point(|chunk| chunk.end <= self.next);
-        log.pieces.get(read)
+        let read = log.chunks.partition_point(|chunk| chunk.end <= self.next);
+        log.chunks.get(read)
     }
 
     /// Leaves out what [`BackupSource::read`] cannot read, and returns its offsets.

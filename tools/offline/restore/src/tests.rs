@@ -110,7 +110,7 @@ fn add(line: &FlakyLink, manifest: &mut Manifest, topic: &str, mut batches: Vec<
             content.extend_from_slice(&batch.to_bytes());
             log.end += 1;
         }
-        log.pieces.push(BackupChunk {
+        log.chunks.push(BackupChunk {
             start,
             end: log.end,
             number: number.into(),

@@ -113,12 +113,12 @@ async fn responses_that_came_before_the_end_count_and_the_other_requests_fail_in
     for (id, session_id) in [(10, 1), (11, 2)] {
         let reply = connection.next_reply().await.unwrap();
         assert_eq!(reply.id, id);
-        assert!(matches!(reply.answer, Ok(PeerResponse::Fetch(body)) if body.session_id == session_id));
+        assert!(matches!(reply.response, Ok(PeerResponse::Fetch(body)) if body.session_id == session_id));
     }
     let error = connection.next_reply().await.unwrap_err();
     let failed = connection.fail(error);
     assert_eq!(Vec::from_iter(failed.iter().map(|reply| reply.id)), [12, 13]);
-    assert!(failed.iter().all(|reply| reply.answer.is_err()));
+    assert!(failed.iter().all(|reply| reply.response.is_err()));
 }
 
 #[tokio::test]

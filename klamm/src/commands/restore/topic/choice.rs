@@ -34,7 +34,7 @@ pub struct FoundTopics {
 }
 
 fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
-    Err(Failure::Said(reason.into()))
+    Err(Failure::Message(reason.into()))
 }
 
 /// Searches `all` backups at `url`. Fails if a pattern of `--topic` matches nothing.
@@ -64,7 +64,7 @@ pub fn find(
         namesakes: BTreeMap::new(),
     };
     let mut seen = BTreeSet::new();
-    for name in backups::choose(all, selector, url).map_err(Failure::Said)? {
+    for name in backups::choose(all, selector, url).map_err(Failure::Message)? {
         match Backup::open_in(store, name) {
             Ok(backup) => found.add(backup, selector.at_ms.is_some(), &mut seen),
             Err(error) if store.has_given_up() => return Err(to_failure(error)),

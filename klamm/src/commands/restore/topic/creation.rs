@@ -42,7 +42,7 @@ pub async fn brokers(admin: &Admin) -> Result<Vec<i32>, Error> {
     ids.extend(
         admin
             .cluster()
-            .ask_any(&request)
+            .call_any(&request)
             .await?
             .brokers
             .iter()

@@ -36,7 +36,7 @@ pub fn verify(backup: &Backup, topic: &TopicCreated, progress: &Progress) -> Res
 /// Fails if the user may not write into a mirror. The request names no topic, so it changes nothing.
 pub async fn check_right(cluster: &Cluster) -> Result<(), Error> {
     let code = cluster
-        .ask_any(&MirrorRecordsRequest::default())
+        .call_any(&MirrorRecordsRequest::default())
         .await?
         .error_code;
     match code {
@@ -82,7 +82,7 @@ pub fn fill(
                 ));
                 let end = runtime.block_on(append(cluster, name, &request))?;
                 if end <= request.fetch_offset {
-                    return Err(Failure::Said(format!(
+                    return Err(Failure::Message(format!(
                         "{name}-{} has lost records",
                         log.partition
                     )));
@@ -104,7 +104,7 @@ async fn append(cluster: &Cluster, name: &Str, request: &MirrorRecordsRequest) -
     let attempt = || async {
         cluster.refresh(Some(std::slice::from_ref(name)), false).await?;
         let leader = cluster.leader(name, request.partition).await?;
-        let response = cluster.ask_within(leader, request, APPEND_TIMEOUT).await?;
+        let response = cluster.call_within(leader, request, APPEND_TIMEOUT).await?;
         if response.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
             let what = || format!("writing to {name}-{}", request.partition);
             Error::check(what, response.error_code, response.error_message.as_ref())?;

@@ -33,7 +33,7 @@ pub fn read(backup: &Backup) -> Result<CoordinatorReader, Failure> {
             let key = (topic.name.clone(), log.partition);
             let mut records = backup.records_of(topic, log, log.start);
             while let Some(batches) = records.read().map_err(to_failure)? {
-                reader.read(&key, &batches).map_err(Failure::Said)?;
+                reader.read(&key, &batches).map_err(Failure::Message)?;
             }
         }
     }
@@ -101,7 +101,7 @@ async fn obstacle(
         ..OffsetCommitRequest::default()
     };
     // Each broker checks the rights before it checks that it is the coordinator.
-    let response = admin.cluster().ask_any(&request).await?;
+    let response = admin.cluster().call_any(&request).await?;
     let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(results.find_map(|result| match result.error_code {
         ErrorCode::GROUP_AUTHORIZATION_FAILED => Some("the user lacks READ on the group"),

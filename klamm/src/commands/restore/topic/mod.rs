@@ -60,7 +60,7 @@ struct TopicPlan<'a> {
 }
 
 fn to_failure(error: RestoreError) -> Failure {
-    Failure::Said(error.to_string())
+    Failure::Message(error.to_string())
 }
 
 /// Restores the chosen topics from `all` backups at `url`.
@@ -84,7 +84,9 @@ pub fn restore(
     }
     plans.iter().for_each(TopicPlan::print);
     // Before the records are read, which may take long.
-    findings.check(&arguments.accept_missing).map_err(Failure::Said)?;
+    findings
+        .check(&arguments.accept_missing)
+        .map_err(Failure::Message)?;
     for topic in plans
         .iter()
         .map(|plan| &plan.topic)
@@ -97,7 +99,7 @@ pub fn restore(
     }
     for ChosenBackup { backup, .. } in &chosen {
         if let Some(refusal) = report::refusal(backup, arguments) {
-            return Err(Failure::Said(format!(
+            return Err(Failure::Message(format!(
                 "nothing was changed, as objects are missing or damaged\n{refusal}"
             )));
         }
@@ -180,7 +182,7 @@ impl TargetCluster {
         }
         match failures.is_empty() {
             true => Ok(()),
-            false => Err(Failure::Said(failures.join("\n"))),
+            false => Err(Failure::Message(failures.join("\n"))),
         }
     }
 
@@ -200,7 +202,7 @@ impl TargetCluster {
         } = &plan.topic;
         let id = runtime.block_on(creation::create(admin, &plan.new_topic))?;
         let incomplete = |failure: Failure| {
-            Failure::Said(format!(
+            Failure::Message(format!(
                 "{}\n{name} is incomplete: delete it with `klamm topic delete {name} --execute`, and try again",
                 failure.in_words()
             ))
@@ -219,7 +221,7 @@ impl TargetCluster {
         };
         let extent = progress::with_progress(&progress, "restored", work).map_err(incomplete)?;
         if let Some(refusal) = report::refusal(backup, arguments) {
-            return Err(incomplete(Failure::Said(format!(
+            return Err(incomplete(Failure::Message(format!(
                 "objects are missing or damaged\n{refusal}"
             ))));
         }

@@ -22,7 +22,7 @@ impl GroupProtocol for WorkerMember {
         Bytes::copy_from_slice(self.worker.as_bytes())
     }
 
-    async fn deal(&self, _: &Cluster, members: Vec<JoinedMember>) -> Result<Vec<(Str, Bytes)>, Error> {
+    async fn assign(&self, _: &Cluster, members: Vec<JoinedMember>) -> Result<Vec<(Str, Bytes)>, Error> {
         let worker = |member: &JoinedMember| String::from_utf8_lossy(&member.introduction).into_owned();
         let mut workers: Vec<String> = members.iter().map(worker).collect();
         workers.sort_unstable();

@@ -108,7 +108,7 @@ fn reconcile(
     running: &mut BTreeMap<WorkUnit, RunningUnit>,
 ) {
     let workers = if shared.is_read_only() { &[] } else { workers };
-    let assignments = shared.state().duties(workers, &shared.identity);
+    let assignments = shared.state().assignments(workers, &shared.identity);
     let mut ended: BTreeMap<WorkUnit, JoinHandle<()>> = BTreeMap::new();
     let stale: Vec<WorkUnit> = running
         .iter()

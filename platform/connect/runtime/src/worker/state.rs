@@ -341,7 +341,7 @@ impl ClusterState {
     /// The tasks of a connector are assigned round-robin, beginning at a worker that depends on the connector's name.
     /// So all workers compute the same result, however far each has read, and a new connector does not move the tasks
     /// of others.
-    pub fn duties(&self, workers: &[String], worker: &str) -> BTreeMap<WorkUnit, UnitAssignment> {
+    pub fn assignments(&self, workers: &[String], worker: &str) -> BTreeMap<WorkUnit, UnitAssignment> {
         let mut assignments = BTreeMap::new();
         if workers.is_empty() {
             return assignments;
@@ -450,7 +450,7 @@ mod tests {
             let workers = workers(count);
             let mut all = BTreeMap::new();
             for worker in &workers {
-                let assignments = state.duties(&workers, worker);
+                let assignments = state.assignments(&workers, worker);
                 let tasks = assignments
                     .keys()
                     .filter(|unit| matches!(unit, WorkUnit::Task(name, _) if name == "a"));
@@ -461,7 +461,7 @@ mod tests {
             }
             assert_eq!(all.len(), 3 + 9);
         }
-        assert!(state.duties(&[], "w0").is_empty() && state.duties(&workers(1), "x").is_empty());
+        assert!(state.assignments(&[], "w0").is_empty() && state.assignments(&workers(1), "x").is_empty());
     }
 
     #[test]
@@ -495,7 +495,7 @@ mod tests {
             (TargetState::Started, 3),
         ] {
             state.apply_settings("target-state-a", Some(&target.to_json()));
-            let assignments = state.duties(&one, "w0");
+            let assignments = state.assignments(&one, "w0");
             assert_eq!(assignments.len(), units);
             assert!(assignments.values().all(|assignment| assignment.target == target));
         }

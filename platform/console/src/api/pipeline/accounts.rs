@@ -89,7 +89,7 @@ async fn readable_topics(visitor: &Visitor, topics: BTreeSet<Str>) -> BTreeSet<S
         include_topic_authorized_operations: true,
         ..Default::default()
     };
-    let response = visitor.admin.cluster().ask_any(&request).await;
+    let response = visitor.admin.cluster().call_any(&request).await;
     let topics = response.into_iter().flat_map(|response| response.topics);
     let readable =
         topics.filter(|topic| topic.error_code.is_none() && topic.topic_authorized_operations & READ != 0);

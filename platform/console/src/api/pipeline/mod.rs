@@ -35,13 +35,13 @@ pub async fn show(
 ) -> Result<Json<PipelineJson>, ApiError> {
     let (connect, sql) = (shared.parts.connect.as_ref(), shared.parts.sql.as_ref());
     let (connectors, queries, mut groups, accounts) = tokio::join!(
-        ask_service(
+        call_service(
             &visitor,
             PipelinePart::Connect,
             connect,
             connectors::list(connect)
         ),
-        ask_service(&visitor, PipelinePart::Sql, sql, queries::list(sql)),
+        call_service(&visitor, PipelinePart::Sql, sql, queries::list(sql)),
         readers::list(&visitor, &markers),
         accounts::list(&visitor, &admin_routes),
     );
@@ -61,7 +61,7 @@ pub async fn show(
 }
 
 /// The response of Connect or SQL, or why there is none.
-async fn ask_service<T>(
+async fn call_service<T>(
     visitor: &Visitor,
     part: PipelinePart,
     service: Option<&Router>,

@@ -17,19 +17,21 @@ use crate::server::layout::TopicLayout;
 
 pub struct GroupMember {
     pub layout: Arc<TopicLayout>,
-    pub holdings: LocalTasks,
+    pub local_tasks: LocalTasks,
     pub standbys: usize,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct SubscriptionInfo {
-    holdings: Vec<(TaskId, TaskReadiness)>,
+    #[serde(rename = "holdings")]
+    local_tasks: Vec<(TaskId, TaskReadiness)>,
 }
 
 /// The assignment that the group's leader sends to a worker.
 #[derive(Serialize, Deserialize)]
 pub struct AssignmentInfo {
-    pub duties: Vec<(TaskId, TaskRole)>,
+    #[serde(rename = "duties")]
+    pub roles: Vec<(TaskId, TaskRole)>,
     /// The number of partitions of each sub-topology, as the leader knows them.
     pub partitions: Vec<i32>,
 }
@@ -61,7 +63,7 @@ impl GroupMember {
             .into_iter()
             .map(|(topic, partitions)| TopicPartition { topic, partitions });
         let share = AssignmentInfo {
-            duties: roles.into_iter().collect(),
+            roles: roles.into_iter().collect(),
             partitions: self.layout.partitions(),
         };
         versioned(&ConsumerProtocolAssignment {
@@ -81,13 +83,13 @@ impl GroupProtocol for GroupMember {
         versioned(&ConsumerProtocolSubscription {
             topics: topics.map(|(topic, _)| topic.clone()).collect(),
             user_data: json(&SubscriptionInfo {
-                holdings: self.holdings.clone().into_iter().collect(),
+                local_tasks: self.local_tasks.clone().into_iter().collect(),
             }),
             ..Default::default()
         })
     }
 
-    async fn deal(&self, _: &Cluster, mut members: Vec<JoinedMember>) -> Result<Vec<(Str, Bytes)>, Error> {
+    async fn assign(&self, _: &Cluster, mut members: Vec<JoinedMember>) -> Result<Vec<(Str, Bytes)>, Error> {
         // With the same order in each rebalance, a worker gets the tasks that it has warmed up.
         members.sort_by(|a, b| a.instance.cmp(&b.instance));
         let info = |member: &JoinedMember| {
@@ -96,7 +98,7 @@ impl GroupProtocol for GroupMember {
         };
         let workers: Vec<_> = members
             .iter()
-            .map(|member| LocalTasks::from_iter(info(member).unwrap_or_default().holdings))
+            .map(|member| LocalTasks::from_iter(info(member).unwrap_or_default().local_tasks))
             .collect();
         let node = |member: &JoinedMember| Some(member.instance.as_ref()?.split_once('-')?.1.to_owned());
         let nodes: Vec<_> = members.iter().map(node).collect();

@@ -92,7 +92,7 @@ impl PipelinedProducer {
             self.unsent.close();
         }
         if self.unsent.has_full() || !matches!(self.state, ProducerState::Ready(_)) {
-            Box::pin(self.make_room()).await?;
+            Box::pin(self.free_capacity()).await?;
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl PipelinedProducer {
 
     /// Sends the full batches, and waits for acknowledgements while the window is full. One half of it fills while the
     /// brokers sync the other.
-    async fn make_room(&mut self) -> Result<(), Error> {
+    async fn free_capacity(&mut self) -> Result<(), Error> {
         self.finish_commit().await?;
         self.send_full_batches().await?;
         self.state.ready()?.stop_lingering()?;

@@ -81,7 +81,7 @@ pub struct Worker<'a> {
     upstream: UpstreamObserver,
     placement: PlacementCheck,
     group: Membership<GroupMember>,
-    duties: TaskRoles,
+    roles: TaskRoles,
     active: BTreeMap<TaskId, ActiveTask>,
     inputs: Consumer,
     gaps: GapFinder,
@@ -171,7 +171,7 @@ impl<'a> Worker<'a> {
             cluster,
             topology,
             layout,
-            duties: TaskRoles::new(),
+            roles: TaskRoles::new(),
             active: BTreeMap::new(),
             commit_interval: CommitInterval::new(),
             unfinished_commit: None,
@@ -381,7 +381,7 @@ impl<'a> Worker<'a> {
     /// Whether this worker is ready for all tasks that are to move to it.
     fn has_warmed_up(&self) -> bool {
         let mut warming = self
-            .duties
+            .roles
             .iter()
             .filter(|(_, role)| **role == TaskRole::WarmUp)
             .peekable();
@@ -391,11 +391,11 @@ impl<'a> Worker<'a> {
 
     /// Joins the group with the readiness of this worker's tasks, and returns its assignment.
     async fn join_group(&mut self) -> Result<AssignmentInfo, ServerError> {
-        let holdings = member::tasks(&self.layout).filter_map(|id| {
+        let local_tasks = member::tasks(&self.layout).filter_map(|id| {
             let running = self.is_running(id).then_some(TaskReadiness::Running);
             Some((id, running.or_else(|| self.state_manager.readiness(id))?))
         });
-        let role = group_member(self.query, &self.layout, holdings.collect_map());
+        let role = group_member(self.query, &self.layout, local_tasks.collect_map());
         self.group.change(self.group.options().clone(), role);
         Ok(self.group.join().await?)
     }
@@ -404,12 +404,12 @@ impl<'a> Worker<'a> {
     async fn rebalance(&mut self) -> Result<(), ServerError> {
         let share = self.join_group().await?;
         let exists = |(id, _): &(TaskId, TaskRole)| id.part < self.layout.parts.len();
-        if share.partitions != self.layout.partitions() || !share.duties.iter().all(exists) {
+        if share.partitions != self.layout.partitions() || !share.roles.iter().all(exists) {
             return Err(ServerError::Unavailable(
                 "the leader of its group knows other partitions".to_owned(),
             ));
         }
-        self.duties = share.duties.into_iter().collect_map();
+        self.roles = share.roles.into_iter().collect_map();
         // The order matters. Fetching stable offsets waits until the last transaction of each earlier owner is decided,
         // and the group rejects that owner's later transactions. So the changelog end offsets, which are read next,
         // match these offsets.
@@ -417,12 +417,12 @@ impl<'a> Worker<'a> {
         let mut committed = admin.committed_by(&self.group.options().group, true).await?;
         let member = self.group.metadata();
         self.results
-            .resume(&self.cluster, &self.layout, &self.duties, &member, &mut committed)
+            .resume(&self.cluster, &self.layout, &self.roles, &member, &mut committed)
             .await?;
-        self.state_manager.assign(&self.cluster, &self.duties).await?;
+        self.state_manager.assign(&self.cluster, &self.roles).await?;
         self.active.clear();
         let mut starts = Vec::new();
-        for (id, _) in self.duties.iter().filter(|(_, duty)| **duty == TaskRole::Active) {
+        for (id, _) in self.roles.iter().filter(|(_, duty)| **duty == TaskRole::Active) {
             let partition_group = PartitionGroup::new(self.layout.parts[id.part].inputs_of(id.partition));
             let active = ActiveTask::new(partition_group, &committed);
             let partition_group = &active.scheduler.partition_group;
@@ -517,7 +517,7 @@ impl<'a> Worker<'a> {
             partition_group.set_positions(|topic_partition| positions.get(topic_partition).copied());
             partition_group.count_memory(&mut self.inputs);
             partition_group.set_unfetched(|topic_partition| self.inputs.lag(topic_partition));
-            partition_group.set_fetch_times(|topic_partition| self.inputs.asked_at(topic_partition), now);
+            partition_group.set_fetch_times(|topic_partition| self.inputs.requested_at(topic_partition), now);
             let checked_at_ms = partition_group.checked_at_ms(&self.inputs);
             active.scheduler.set_clock(unix_ms());
             active.scheduler.set_checked(checked_at_ms);
@@ -755,7 +755,7 @@ impl<'a> Worker<'a> {
             }
         };
         ProgressReport {
-            tasks: self.duties.iter().map(task).collect(),
+            tasks: self.roles.iter().map(task).collect(),
             counts: self.results.counts.clone(),
             accounts: self.results.accounts.present(&self.results.counts),
         }
@@ -794,10 +794,10 @@ async fn watch_partition_counts(layout: Arc<TopicLayout>, admin: Admin) -> Serve
     }
 }
 
-fn group_member(query: &PersistentQuery, layout: &Arc<TopicLayout>, holdings: LocalTasks) -> GroupMember {
+fn group_member(query: &PersistentQuery, layout: &Arc<TopicLayout>, local_tasks: LocalTasks) -> GroupMember {
     GroupMember {
         layout: Arc::clone(layout),
-        holdings,
+        local_tasks,
         standbys: query.settings.standbys(),
     }
 }

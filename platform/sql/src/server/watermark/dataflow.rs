@@ -149,12 +149,12 @@ impl Dataflow {
             .flat_map(|own| &own.inputs)
             .filter(|input| !input.is_repartition);
         let stream = sources.clone().find(|input| input.is_stream);
-        let judges_rows = !query.joins && sources.clone().all(|input| !self.is_derived(input));
+        let validates_rows = !query.joins && sources.clone().all(|input| !self.is_derived(input));
         let inputs = stage.inputs.iter().map(|input| InputPlan {
             order: self.order_of(input, query, partitions),
             is_table: input.is_table,
             is_lookup_table: input.is_lookup_table,
-            judges_rows,
+            validates_rows,
             merges_table: input.is_table && input.has_source_rows,
             ..plan_input(input, true, if awaited.contains(&input) { &order } else { &[] })
         });

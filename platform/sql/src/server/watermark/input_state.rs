@@ -65,7 +65,7 @@ impl InputState {
         RowOrigin {
             partition: time_ms.map(|_| partition),
             time_ms: time_ms.unwrap_or(i64::MIN),
-            is_exempt: !self.plan.judges_rows,
+            is_exempt: !self.plan.validates_rows,
         }
     }
 

@@ -139,7 +139,7 @@ async fn lacks_records(
         ..Default::default()
     };
     let response = cluster
-        .ask(cluster.leader(topic, *partition).await?, &request)
+        .call(cluster.leader(topic, *partition).await?, &request)
         .await?;
     let Some(data) = response
         .responses

@@ -263,7 +263,7 @@ impl SnapshotReader {
                 topics: topics.collect(),
                 timeout_ms: 30_000,
             };
-            for topic in self.cluster.ask(leader, &request).await?.topics {
+            for topic in self.cluster.call(leader, &request).await?.topics {
                 for found in topic.partitions {
                     let what = || format!("looking up offsets of {}-{}", topic.name, found.partition_index);
                     if let Err(error) = Error::check(what, found.error_code, None) {

@@ -56,7 +56,7 @@ pub struct InputPlan {
     /// Whether the reader's own WHERE applies to it, which the sources before it do not know.
     pub is_filtered: bool,
     /// Whether the time of its rows' source partition can make them late.
-    pub judges_rows: bool,
+    pub validates_rows: bool,
     /// Whether it has a table's changes from several source partitions, in any order.
     pub merges_table: bool,
 }

@@ -111,7 +111,7 @@ impl RandomCluster {
     fn add_broker(&mut self, rack: usize) {
         let broker = Broker {
             rack: (rack > 0).then(|| rack.to_string().into()),
-            room: u64::MAX,
+            capacity_left: u64::MAX,
         };
         self.placement.brokers.insert(self.racks.len() as i32, broker);
         self.racks.push(rack);
