@@ -58,7 +58,7 @@ impl BackgroundJob {
     }
 }
 
-pub fn writes(directory: &Path, seconds: Duration) -> io::Result<()> {
+pub(crate) fn writes(directory: &Path, seconds: Duration) -> io::Result<()> {
     let (reserved, started, synced, direct) = (true, true, true, true);
     let none = WriteMethod::default();
     #[rustfmt::skip]
@@ -145,7 +145,7 @@ const SYNC_WRITE_BYTES: usize = 4 << 10;
 type SyncAll = dyn Fn(&[File]) -> io::Result<()>;
 
 /// Measures syncing many files that were written to.
-pub fn syncs(directory: &Path) -> io::Result<()> {
+pub(crate) fn syncs(directory: &Path) -> io::Result<()> {
     let methods: [(&str, &SyncAll); 6] = [
         ("one after the other", &|files| {
             files.iter().try_for_each(File::sync_data)
@@ -226,7 +226,7 @@ fn start_writeback(file: &File, position: u64, len: u64) -> io::Result<()> {
 }
 
 /// Reads [`READ_BYTES`] at a time into a socket whose other end discards them.
-pub fn reads(directory: &Path) -> io::Result<()> {
+pub(crate) fn reads(directory: &Path) -> io::Result<()> {
     let methods: [(&str, &ReadOne); 3] = [("pread", &copied), ("mapping", &mapped), ("sendfile", &sent)];
     for hotness in ["hot", "cold"] {
         for (name, one) in methods {

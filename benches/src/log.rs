@@ -13,8 +13,9 @@ use std::time::{Duration, Instant, SystemTime};
 use klamm_protocol::record::{Batch, BatchBuilder, Compression};
 use klamm_storage::io_queue::IoQueue;
 use klamm_storage::sys::{Fs, RealFs};
-use klamm_storage::{IoCompletion, IoJob};
-use klamm_storage::{Log, LogConfig, LogKey, LogRead, OpenFiles, OpenOptions, TailCache};
+use klamm_storage::{
+    IoCompletion, IoJob, Log, LogConfig, LogKey, LogRead, OpenFiles, OpenOptions, TailCache,
+};
 
 use crate::times::{Clock, Times};
 
@@ -160,7 +161,7 @@ fn batch(bytes: usize) -> Batch {
 }
 
 /// Appends single records, each in its own batch, to all logs in turn.
-pub fn paced(directory: &Path, seconds: Duration) -> io::Result<()> {
+pub(crate) fn paced(directory: &Path, seconds: Duration) -> io::Result<()> {
     for fsync in [true, false] {
         for rate in [20_000, 100_000] {
             for logs in [12, 100, 1000] {
@@ -194,7 +195,7 @@ fn pace(directory: &Path, seconds: Duration, fsync: bool, rate: usize, logs: usi
 }
 
 /// Measures the throughput into and out of a log, and of the machine without one.
-pub fn throughput(directory: &Path) -> io::Result<()> {
+pub(crate) fn throughput(directory: &Path) -> io::Result<()> {
     let (source, mut target) = (vec![0x5a; COPY_BYTES], vec![0; COPY_BYTES]);
     let steps = || (0..VOLUME_BYTES).step_by(COPY_BYTES);
     let directory = tempfile::tempdir_in(directory)?;

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 /// Determines when each step is due, however long earlier ones took.
-pub struct Clock {
+pub(crate) struct Clock {
     next: Instant,
     interval: Duration,
 }
 
 impl Clock {
-    pub fn start(interval: Duration) -> Clock {
+    pub(crate) fn start(interval: Duration) -> Clock {
         Clock {
             next: Instant::now(),
             interval,
@@ -18,7 +18,7 @@ impl Clock {
 
     /// Waits until the next step is due. Returns its start time: when it was due, if earlier steps took longer than
     /// that, or when this thread woke up.
-    pub fn tick(&mut self) -> Instant {
+    pub(crate) fn tick(&mut self) -> Instant {
         let due = self.next;
         self.next += self.interval;
         let early = due.saturating_duration_since(Instant::now());
@@ -32,15 +32,15 @@ impl Clock {
 
 /// The latency of every step, in microseconds.
 #[derive(Default)]
-pub struct Times(Vec<u64>);
+pub(crate) struct Times(Vec<u64>);
 
 impl Times {
-    pub fn add(&mut self, from: Instant) {
+    pub(crate) fn add(&mut self, from: Instant) {
         self.0
             .push(u64::try_from(from.elapsed().as_micros()).unwrap_or(u64::MAX));
     }
 
-    pub fn print(mut self, name: &str) {
+    pub(crate) fn print(mut self, name: &str) {
         self.0.sort_unstable();
         let count = self.0.len();
         let at = |permille: usize| self.0[(count - 1) * permille / 1000];

@@ -28,7 +28,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub fn new(config: &BrokerConfig, image: &MetadataImage) -> Addresses {
+    pub(crate) fn new(config: &BrokerConfig, image: &MetadataImage) -> Addresses {
         let own = BrokerId(config.node_id);
         let both = stored(image, own).zip(configured(config, own));
         let has_moved = both.is_some_and(|(stored, configured)| stored != configured);
@@ -42,7 +42,7 @@ impl Addresses {
     }
 
     /// The address for the next request to a controller.
-    pub fn of(&self, config: &BrokerConfig, image: &MetadataImage, id: BrokerId) -> Option<Peer> {
+    pub(crate) fn of(&self, config: &BrokerConfig, image: &MetadataImage, id: BrokerId) -> Option<Peer> {
         let configured = configured(config, id);
         let reported = self.reported.clone().filter(|reported| reported.id == id);
         let learnt = stored(image, id).into_iter().chain(reported);
@@ -62,7 +62,7 @@ impl Addresses {
     }
 
     /// Notes the leader's address from a message of another node. It is empty if that node does not name it.
-    pub fn on_leader(&mut self, id: BrokerId, host: &Str, port: u16) {
+    pub(crate) fn on_leader(&mut self, id: BrokerId, host: &Str, port: u16) {
         if !host.is_empty() {
             let host = host.detached();
             self.reported = Some(Peer { id, host, port });
@@ -70,7 +70,7 @@ impl Addresses {
     }
 
     /// Notes the result of a request to a controller at this address.
-    pub fn on_reply(&mut self, image: &MetadataImage, to: Peer, reply: &PeerReply) {
+    pub(crate) fn on_reply(&mut self, image: &MetadataImage, to: Peer, reply: &PeerReply) {
         if let Ok(PeerResponse::FollowMetadata(response)) = &reply.response {
             self.on_leader(
                 BrokerId(response.leader_id),

@@ -49,7 +49,7 @@ pub(crate) struct AccessRequest<'a> {
 
 impl Audit {
     /// The decision that the same rules gave before, if it is remembered.
-    pub fn known(&self, rules: &AclRules, access: &AccessRequest<'_>) -> Option<bool> {
+    pub(crate) fn known(&self, rules: &AclRules, access: &AccessRequest<'_>) -> Option<bool> {
         let mut known = self.known.borrow_mut();
         if !known.rules.is_same(rules) {
             *known = DecisionCache {
@@ -71,7 +71,7 @@ impl Audit {
             .map(|decision| decision.is_allowed)
     }
 
-    pub fn remember(&self, access: &AccessRequest<'_>, is_allowed: bool) {
+    pub(crate) fn remember(&self, access: &AccessRequest<'_>, is_allowed: bool) {
         let decision = CachedDecision {
             principal: Arc::clone(access.principal),
             host: access.host,
@@ -91,7 +91,7 @@ impl Audit {
     }
 
     /// Whether a denial may be logged now; if so, how many were left out before it.
-    pub fn may_log_denial(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn may_log_denial(&self, now_ms: u64) -> Option<u64> {
         let second = now_ms / 1000;
         if self.second.replace(second) != second {
             self.lines.set(0);

@@ -37,7 +37,7 @@ pub(crate) struct Quotas {
 
 impl Quotas {
     /// How often clients were throttled, by quota.
-    pub fn throttled(&self) -> &BTreeMap<QuotaKey, ThrottleStats> {
+    pub(crate) fn throttled(&self) -> &BTreeMap<QuotaKey, ThrottleStats> {
         &self.throttled
     }
 }
@@ -66,7 +66,7 @@ impl ClientQuotas<'_> {
     }
 
     /// Most bytes that one response should have, so that clients with a common quota take turns.
-    pub fn portion(&self, key: QuotaKey) -> usize {
+    pub(crate) fn portion(&self, key: QuotaKey) -> usize {
         let portion = self
             .limit(key)
             .map(|limit| limit.value * self.bursts.seconds(key));
@@ -75,7 +75,7 @@ impl ClientQuotas<'_> {
     }
 
     /// How long the client has to wait for what it used earlier, in milliseconds.
-    pub fn wait_ms(&self, key: QuotaKey) -> u64 {
+    pub(crate) fn wait_ms(&self, key: QuotaKey) -> u64 {
         let Some(limit) = self.limit(key) else {
             return 0;
         };
@@ -89,13 +89,13 @@ impl ClientQuotas<'_> {
     }
 
     /// Notes that the client used `amount`. Returns how long it has to wait now, in milliseconds.
-    pub fn charge(&self, key: QuotaKey, amount: f64) -> u64 {
+    pub(crate) fn charge(&self, key: QuotaKey, amount: f64) -> u64 {
         let wait_ms = self.add(key, amount);
         self.note(key, wait_ms)
     }
 
     /// The same, for a client that is not throttled now.
-    pub fn add(&self, key: QuotaKey, amount: f64) -> u64 {
+    pub(crate) fn add(&self, key: QuotaKey, amount: f64) -> u64 {
         if amount <= 0.0 {
             return 0;
         }

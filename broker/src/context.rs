@@ -160,7 +160,12 @@ pub(crate) struct ToController {
 }
 
 impl Context {
-    pub fn new(now: Now, config: Arc<BrokerConfig>, image: Arc<MetadataImage>, random: Random) -> Context {
+    pub(crate) fn new(
+        now: Now,
+        config: Arc<BrokerConfig>,
+        image: Arc<MetadataImage>,
+        random: Random,
+    ) -> Context {
         Context {
             now,
             remote_log_ends: BTreeMap::new(),
@@ -194,7 +199,7 @@ impl Context {
     }
 
     /// The context of one of this node's shards.
-    pub fn for_shard(&mut self, shard: ShardId) -> Context {
+    pub(crate) fn for_shard(&mut self, shard: ShardId) -> Context {
         let (config, image) = (Arc::clone(&self.config), Arc::clone(&self.image));
         let mut cx = Context {
             allowances: self.allowances.clone(),
@@ -206,7 +211,7 @@ impl Context {
         cx
     }
 
-    pub fn view(&self) -> ContextView {
+    pub(crate) fn view(&self) -> ContextView {
         ContextView {
             config: Arc::clone(&self.config),
             image: Arc::clone(&self.image),
@@ -221,7 +226,7 @@ impl Context {
     }
 
     /// Whether nothing has changed since this view was taken.
-    pub fn matches(&self, view: &ContextView) -> bool {
+    pub(crate) fn matches(&self, view: &ContextView) -> bool {
         Arc::ptr_eq(&self.config, &view.config)
             && Arc::ptr_eq(&self.image, &view.image)
             && self.metadata_index == view.metadata_index
@@ -233,7 +238,7 @@ impl Context {
     }
 
     /// Updates a shard's context from the control plane's view.
-    pub fn adopt(&mut self, view: ContextView) {
+    pub(crate) fn adopt(&mut self, view: ContextView) {
         ContextView {
             config: self.config,
             image: self.image,
@@ -248,36 +253,36 @@ impl Context {
     }
 
     /// This broker.
-    pub fn broker(&self) -> BrokerId {
+    pub(crate) fn broker(&self) -> BrokerId {
         BrokerId(self.config.node_id)
     }
 
     /// Whether a broker is fenced, as far as this one knows.
-    pub fn is_fenced(&self, broker: &Broker) -> bool {
+    pub(crate) fn is_fenced(&self, broker: &Broker) -> bool {
         broker.fenced || (self.is_cut_off && broker.id == self.broker())
     }
 
     /// A partition in the metadata: its replicas and its leader.
-    pub fn partition_state(&self, topic: TopicId, partition: i32) -> Option<&PartitionState> {
+    pub(crate) fn partition_state(&self, topic: TopicId, partition: i32) -> Option<&PartitionState> {
         let topic = self.image.topic(topic)?;
         topic.partitions.get(usize::try_from(partition).ok()?)
     }
 
     /// The broker that leads a partition, and in which epoch.
-    pub fn leader_of(&self, topic: TopicId, partition: i32) -> Option<(BrokerId, i32)> {
+    pub(crate) fn leader_of(&self, topic: TopicId, partition: i32) -> Option<(BrokerId, i32)> {
         let state = self.partition_state(topic, partition)?;
         Some((state.leader, state.leader_epoch))
     }
 
     /// Whether the bucket may still have the backup with this number, or an earlier one.
-    pub fn keeps_backup(&self, number: i64) -> bool {
+    pub(crate) fn keeps_backup(&self, number: i64) -> bool {
         let state = &self.image.backups.state;
         // After a take-over, the other history's backups may need what this one has dropped before its first backup.
         self.config.tier.backs_up && (number > 0 || state.first > 0) && state.oldest <= number
     }
 
     /// The settings of a resource itself, without defaults.
-    pub fn overrides(&self, resource: &ConfigResource) -> BTreeMap<String, String> {
+    pub(crate) fn overrides(&self, resource: &ConfigResource) -> BTreeMap<String, String> {
         let configs = self.image.configs(resource);
         let pairs = configs.into_iter().flat_map(|configs| configs.iter());
         pairs
@@ -286,7 +291,7 @@ impl Context {
     }
 
     /// Takes over what AlterConfigs has set for this broker and for all.
-    pub fn adopt_dynamic_settings(&mut self) {
+    pub(crate) fn adopt_dynamic_settings(&mut self) {
         let cluster = self.overrides(&ConfigResource::Broker(None));
         let own = self.overrides(&ConfigResource::Broker(Some(self.broker())));
         if cluster.is_empty() && own.is_empty() && !self.has_dynamic_settings {
@@ -303,7 +308,7 @@ impl Context {
     }
 
     /// The quotas of a client, and what it has used of them.
-    pub fn quotas_of<'a>(&'a self, caller: &'a Caller) -> ClientQuotas<'a> {
+    pub(crate) fn quotas_of<'a>(&'a self, caller: &'a Caller) -> ClientQuotas<'a> {
         ClientQuotas {
             quotas: &self.quotas,
             table: &self.image.security.quotas,
@@ -313,13 +318,13 @@ impl Context {
         }
     }
 
-    pub fn push(&mut self, effect: Effect) {
+    pub(crate) fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 
     /// Notes a write that a request has caused, and that is justified up to `times_sent` its size. For the rest, its
     /// connection pauses once the [`WriteAllowance`] of its account is used up.
-    pub fn charge_write(&mut self, caller: &Caller, written: usize, times_sent: usize) {
+    pub(crate) fn charge_write(&mut self, caller: &Caller, written: usize, times_sent: usize) {
         let excess = WriteAllowance::excess(written, times_sent * caller.bytes);
         if excess == 0 {
             return;
@@ -338,39 +343,39 @@ impl Context {
     }
 
     /// Sends an event to another state machine of this node.
-    pub fn pass(&mut self, event: Event) {
+    pub(crate) fn pass(&mut self, event: Event) {
         self.push(Effect::Pass(Box::new(event)));
     }
 
-    pub fn job(&mut self, job: Job) {
+    pub(crate) fn job(&mut self, job: Job) {
         self.push(Effect::Job(job));
     }
 
     /// The jobs that this event has for an I/O queue.
-    pub fn io_queue(&mut self, io_queue: IoQueueId) -> &mut Vec<IoJob> {
+    pub(crate) fn io_queue(&mut self, io_queue: IoQueueId) -> &mut Vec<IoJob> {
         self.io_queues.entry(io_queue).or_default()
     }
 
     /// Takes back the emptied list of an [`Effect::IoQueue`].
-    pub fn reuse(&mut self, io_queue: IoQueueId, emptied: Vec<IoJob>) {
+    pub(crate) fn reuse(&mut self, io_queue: IoQueueId, emptied: Vec<IoJob>) {
         if self.io_queue(io_queue).is_empty() && emptied.capacity() <= REUSED_ITEMS_MAX {
             *self.io_queue(io_queue) = emptied;
         }
     }
 
-    pub fn notify(&mut self, notification: Notification) {
+    pub(crate) fn notify(&mut self, notification: Notification) {
         self.notifications.push_back(notification);
     }
 
     /// Sends a control event to the control plane. If the control plane itself has called a shard's code, it handles
     /// that within the same event.
     #[cold]
-    pub fn emit(&mut self, control_event: impl Into<ControlEvent>) {
+    pub(crate) fn emit(&mut self, control_event: impl Into<ControlEvent>) {
         self.control_events.push_back(control_event.into());
     }
 
     /// Counts records that were converted for an old client's request of the API `key`.
-    pub fn count_conversion(&mut self, caller: &Caller, key: i16, price: Conversion) {
+    pub(crate) fn count_conversion(&mut self, caller: &Caller, key: i16, price: Conversion) {
         if price.records > 0
             && let Some(sender) = caller.old_sender(key)
         {
@@ -378,17 +383,17 @@ impl Context {
         }
     }
 
-    pub fn take_control_event(&mut self) -> Option<ControlEvent> {
+    pub(crate) fn take_control_event(&mut self) -> Option<ControlEvent> {
         self.control_events.pop_front()
     }
 
     /// Reports that a wait for partitions is over.
-    pub fn settle(&mut self, (waiter, failed): CompletedWait) {
+    pub(crate) fn settle(&mut self, (waiter, failed): CompletedWait) {
         self.notify(Notification::Settled(waiter, failed));
     }
 
     /// Asks the controller. Its response goes to `waiter`.
-    pub fn send_to_controller(&mut self, waiter: Waiter, request: ControllerRequest, timeout_ms: u64) {
+    pub(crate) fn send_to_controller(&mut self, waiter: Waiter, request: ControllerRequest, timeout_ms: u64) {
         let timeout_ms = timeout_ms.max(CONTROLLER_TIMEOUT_MS_MIN);
         self.to_controller.push(ToController {
             waiter,
@@ -399,7 +404,7 @@ impl Context {
 
     /// Sends a request to another broker. `about` says which module handles the reply.
     #[inline]
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         (to, channel): (Peer, Channel),
         timeout_ms: u64,
@@ -412,7 +417,7 @@ impl Context {
     }
 
     /// Sends a batch of a coordinator's requests on a free connection of its pool.
-    pub fn send_batch(
+    pub(crate) fn send_batch(
         &mut self,
         to: Peer,
         connection: PooledConnection,
@@ -433,7 +438,7 @@ impl Context {
     }
 
     /// Sends a request whose reply is of no interest.
-    pub fn tell(&mut self, (to, channel): (Peer, Channel), timeout_ms: u64, request: PeerRequest) {
+    pub(crate) fn tell(&mut self, (to, channel): (Peer, Channel), timeout_ms: u64, request: PeerRequest) {
         let id = self.next_call;
         self.next_call += 1;
         self.push(Effect::Send(Box::new(PeerCall {
@@ -447,7 +452,7 @@ impl Context {
     }
 
     /// Which request of this broker a reply belongs to.
-    pub fn replied(&mut self, reply: &PeerReply) -> Option<CallPurpose> {
+    pub(crate) fn replied(&mut self, reply: &PeerReply) -> Option<CallPurpose> {
         let (about, controller) = self.calls.remove(&reply.id)?;
         if let Some(to) = controller {
             self.addresses.on_reply(&self.image, to, reply);
@@ -455,27 +460,27 @@ impl Context {
         Some(about)
     }
 
-    pub fn has_notifications(&self) -> bool {
+    pub(crate) fn has_notifications(&self) -> bool {
         !self.notifications.is_empty() || !self.control_events.is_empty()
     }
 
     /// Whether requests to the controller are queued.
-    pub fn has_controller_requests(&self) -> bool {
+    pub(crate) fn has_controller_requests(&self) -> bool {
         !self.to_controller.is_empty()
     }
 
-    pub fn take_notification(&mut self) -> Option<Notification> {
+    pub(crate) fn take_notification(&mut self) -> Option<Notification> {
         self.notifications.pop_front()
     }
 
-    pub fn take_to_controller(&mut self) -> Vec<ToController> {
+    pub(crate) fn take_to_controller(&mut self) -> Vec<ToController> {
         std::mem::take(&mut self.to_controller)
     }
 
     /// Hands out all effects, disk work first: responses may depend on it, never the other way round. The jobs of one
     /// event for one I/O queue leave as one effect, so that the I/O queue can merge them.
     #[inline]
-    pub fn drain(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn drain(&mut self, effects: &mut Vec<Effect>) {
         for (io_queue, jobs) in &mut self.io_queues {
             if !jobs.is_empty() {
                 effects.push(Effect::IoQueue(*io_queue, std::mem::take(jobs)));

@@ -37,7 +37,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// The lease that a heartbeat asks for, if it is sent `now`.
-    pub fn beginning(now: Now, config: &ClusterConfig) -> Lease {
+    pub(crate) fn beginning(now: Now, config: &ClusterConfig) -> Lease {
         let lease_ms = klamm_consensus::lease_ms(lease_session_ms(config));
         Lease {
             ends_elapsed_ms: now.elapsed_ms + lease_ms,
@@ -46,7 +46,7 @@ impl Lease {
     }
 
     /// Whether the lease has not ended by either clock. The wall clock notices a suspended machine.
-    pub fn holds_at(self, now: Now) -> bool {
+    pub(crate) fn holds_at(self, now: Now) -> bool {
         now.elapsed_ms < self.ends_elapsed_ms && now.unix_ms < self.ends_unix_ms
     }
 }

@@ -18,7 +18,7 @@ pub mod config;
 pub mod connection;
 mod context;
 pub mod control_plane;
-pub mod coordinator;
+mod coordinator;
 mod event;
 pub mod event_router;
 mod gate;
@@ -26,7 +26,7 @@ mod job;
 mod lease;
 mod log_dirs;
 pub mod loggers;
-pub mod login;
+mod login;
 mod metadata;
 pub mod peers;
 mod quorum;
@@ -39,17 +39,16 @@ mod state_memory;
 mod telemetry;
 mod waiting;
 
+pub use base::ids::{
+    CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding,
+};
+pub use client_quota::ThrottleStats;
 pub use control_plane::startup::StartError;
 pub use control_plane::{ControlPlane, Shard, ShardGuard, StateMachines};
 pub use event::{Effect, Event, FromQuorum, ProduceStage, ToQuorum};
 pub use job::{Job, JobDone};
 pub use metadata::departure::cluster_state;
 pub use quorum::Quorum;
-
-pub use base::ids::{
-    CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding,
-};
-pub use client_quota::ThrottleStats;
 pub use shard_report::ControlEvents;
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The logger above all others.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// The loggers that every broker has besides [`ROOT`].
 const NAMES: [&str; 16] = [
@@ -66,7 +66,7 @@ impl LogLevel {
     }
 
     /// The level with this name. As in Kafka, capital letters matter.
-    pub fn from_name(name: &str) -> Option<LogLevel> {
+    pub(crate) fn from_name(name: &str) -> Option<LogLevel> {
         LogLevel::ALL.into_iter().find(|level| level.name() == name)
     }
 }
@@ -115,7 +115,7 @@ impl Loggers {
     }
 
     /// Whether there is a logger with this name.
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         name == ROOT || self.names.contains(name)
     }
 

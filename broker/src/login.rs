@@ -25,7 +25,7 @@ const WRAPPED_SINCE: i16 = 1;
 
 /// A listener's rules for logins.
 #[derive(Clone, Debug)]
-pub struct LoginRules {
+pub(crate) struct LoginRules {
     /// The mechanisms that it offers.
     pub mechanisms: Vec<Mechanism>,
     /// Longest validity of a login, in milliseconds; 0 for no limit beyond that of the credential.
@@ -33,7 +33,7 @@ pub struct LoginRules {
 }
 
 /// What the login needs to check a frame.
-pub struct LoginContext<'a> {
+pub(crate) struct LoginContext<'a> {
     /// The users and their credentials.
     pub accounts: &'a dyn CredentialStore,
     /// The metadata for the response to ApiVersions, which clients send first.
@@ -48,7 +48,7 @@ pub struct LoginContext<'a> {
 
 /// What to do after a frame.
 #[derive(Debug)]
-pub enum LoginStep {
+pub(crate) enum LoginStep {
     /// Send this and read the next frame.
     Response(LoginReply),
     /// Send this. The client is logged in.
@@ -65,7 +65,7 @@ pub enum LoginStep {
 
 /// Why a login failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LoginFailure {
+pub(crate) enum LoginFailure {
     /// A request that is not part of a login.
     #[error("{0} before the login")]
     Request(String),
@@ -89,14 +89,14 @@ pub enum LoginFailure {
 
 impl LoginFailure {
     /// Whether the response is delayed: the client tried to log in, and will probably try again.
-    pub fn is_held_back(&self) -> bool {
+    pub(crate) fn is_held_back(&self) -> bool {
         matches!(self, LoginFailure::Mechanism(_) | LoginFailure::Refused { .. })
     }
 }
 
 /// A response during a login.
 #[derive(Clone, Debug)]
-pub enum LoginReply {
+pub(crate) enum LoginReply {
     /// An encoded response.
     Response(Box<Outbound>),
     /// Bare bytes, for clients of SaslHandshake 0.
@@ -113,7 +113,7 @@ impl LoginReply {
     }
 
     /// The bytes with their length. Empty if the response cannot be encoded.
-    pub fn to_bytes(&self) -> Vec<Bytes> {
+    pub(crate) fn to_bytes(&self) -> Vec<Bytes> {
         match self {
             LoginReply::Response(outbound) => codec::encode(outbound).unwrap_or_default(),
             LoginReply::Token(token) => {
@@ -126,7 +126,7 @@ impl LoginReply {
 
 /// A login that is not done yet.
 #[derive(Debug)]
-pub struct Login {
+pub(crate) struct Login {
     rules: LoginRules,
     state: LoginState,
     /// The ApiVersions request, if one came.
@@ -145,7 +145,7 @@ enum LoginState {
 
 impl Login {
     /// The login of a connection that has just been accepted.
-    pub fn new(rules: LoginRules) -> Login {
+    pub(crate) fn new(rules: LoginRules) -> Login {
         Login {
             rules,
             state: LoginState::Begun,
@@ -154,12 +154,12 @@ impl Login {
     }
 
     /// Takes the ApiVersions request, if one came.
-    pub fn take_introduction(&mut self) -> Option<ApiVersionsRequest> {
+    pub(crate) fn take_introduction(&mut self) -> Option<ApiVersionsRequest> {
         self.introduction.take()
     }
 
     /// Handles a frame, without its length.
-    pub fn take(&mut self, frame: Bytes, context: &LoginContext<'_>) -> LoginStep {
+    pub(crate) fn take(&mut self, frame: Bytes, context: &LoginContext<'_>) -> LoginStep {
         match std::mem::replace(&mut self.state, LoginState::Ended) {
             LoginState::Bare(exchange) => self.take_token(exchange, &frame, context),
             state => match codec::decode(frame) {
@@ -364,7 +364,7 @@ fn step(
 
 /// A valid login: until when, and how to renew it.
 #[derive(Debug)]
-pub struct Renewal {
+pub(crate) struct Renewal {
     /// The mechanism.
     pub mechanism: Mechanism,
     /// The client's principal.
@@ -379,7 +379,7 @@ pub struct Renewal {
 
 /// What to do with a request on a connection with a login.
 #[derive(Debug)]
-pub enum RenewalStep {
+pub(crate) enum RenewalStep {
     /// Handle it as usual.
     Pass,
     /// Send this response.
@@ -390,7 +390,12 @@ pub enum RenewalStep {
 
 impl Renewal {
     /// Checks a request before it is handled.
-    pub fn take(&mut self, inbound: &Inbound, rules: &LoginRules, context: &LoginContext<'_>) -> RenewalStep {
+    pub(crate) fn take(
+        &mut self,
+        inbound: &Inbound,
+        rules: &LoginRules,
+        context: &LoginContext<'_>,
+    ) -> RenewalStep {
         let reply = |response: Response| RenewalStep::Response(Box::new(response));
         let wrong_state = || reply(handshake(ErrorCode::ILLEGAL_SASL_STATE, &[]).into());
         if let Some(exchange) = self.exchange.take() {

@@ -40,7 +40,7 @@ pub(crate) struct Routes {
 
 impl Routes {
     /// The brokers that have to handle a request. Empty if any broker can, if only with an error.
-    pub fn brokers(&mut self, image: &MetadataImage, request: &Request) -> Vec<BrokerId> {
+    pub(crate) fn brokers(&mut self, image: &MetadataImage, request: &Request) -> Vec<BrokerId> {
         let running = image.brokers().filter(|broker| !broker.fenced);
         let running = running.map(|broker| broker.id);
         let meant = match request {

@@ -86,12 +86,12 @@ impl MemoryShare {
 pub(crate) struct MemoryLimit(pub Option<usize>);
 
 impl MemoryLimit {
-    pub fn from_config(config: &BrokerConfig) -> MemoryLimit {
+    pub(crate) fn from_config(config: &BrokerConfig) -> MemoryLimit {
         MemoryLimit(config.memory_limit_bytes())
     }
 
     /// The limit that the binary has set, for the shell.
-    pub fn of_process() -> MemoryLimit {
+    pub(crate) fn of_process() -> MemoryLimit {
         MemoryLimit(memory::limit_bytes())
     }
 
@@ -101,12 +101,12 @@ impl MemoryLimit {
     }
 
     /// Lowers a number of bytes to the size of a share.
-    pub fn fit_bytes(self, share: MemoryShare, bytes_max: usize) -> usize {
+    pub(crate) fn fit_bytes(self, share: MemoryShare, bytes_max: usize) -> usize {
         self.fit_count(share, bytes_max, 1)
     }
 
     /// Lowers a number of entries to what fits into a share.
-    pub fn fit_count(self, share: MemoryShare, count_max: usize, entry_bytes: usize) -> usize {
+    pub(crate) fn fit_count(self, share: MemoryShare, count_max: usize, entry_bytes: usize) -> usize {
         self.share_bytes(share)
             .map_or(count_max, |bytes| count_max.min(bytes / entry_bytes))
     }
@@ -151,7 +151,7 @@ impl StateMeter {
     }
 
     /// Counts bytes until the charge is dropped.
-    pub fn new_charge(&self, bytes: usize) -> StateCharge {
+    pub(crate) fn new_charge(&self, bytes: usize) -> StateCharge {
         self.0.account.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         StateCharge {
             meter: self.clone(),
@@ -160,34 +160,34 @@ impl StateMeter {
     }
 
     /// Its share, with what it can borrow now; `None` without a limit.
-    pub fn capacity_bytes(&self) -> Option<usize> {
+    pub(crate) fn capacity_bytes(&self) -> Option<usize> {
         self.0.account.capacity_bytes(&self.0.all)
     }
 
     /// Whether the state has to forget idle entries when it exceeds its capacity.
-    pub fn can_forget(&self) -> bool {
+    pub(crate) fn can_forget(&self) -> bool {
         self.0.account.can_forget()
     }
 
     /// Whether the state, with `more_bytes`, takes at most this part of its capacity.
-    pub fn fits_in_percent(&self, percent: usize, more_bytes: usize) -> bool {
+    pub(crate) fn fits_in_percent(&self, percent: usize, more_bytes: usize) -> bool {
         let fits =
             |capacity: usize| self.used_bytes() + more_bytes <= (capacity / 100).saturating_mul(percent);
         // The first check reads no other kind's counter, which other threads may be writing.
         self.0.account.guaranteed_bytes().is_none_or(fits) || self.capacity_bytes().is_none_or(fits)
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         !self.fits_in_percent(100, 0)
     }
 
     /// Whether the reserve beyond the capacity is used up too. It is a quarter of the share, for work that has begun.
-    pub fn is_overdrawn(&self) -> bool {
+    pub(crate) fn is_overdrawn(&self) -> bool {
         self.is_full() && self.exceeds_reserve(self.capacity_bytes())
     }
 
     /// Like [`is_overdrawn`](Self::is_overdrawn), but not merely because the pressure has lowered the capacity.
-    pub fn is_overdrawn_by_growth(&self) -> bool {
+    pub(crate) fn is_overdrawn_by_growth(&self) -> bool {
         self.exceeds_reserve(self.0.account.capacity_without_pressure(&self.0.all))
     }
 
@@ -197,18 +197,18 @@ impl StateMeter {
     }
 
     /// Whether a client may add an entry. The platform's services have not filled the share, and may use the reserve.
-    pub fn admits_entry(&self, is_service: bool) -> bool {
+    pub(crate) fn admits_entry(&self, is_service: bool) -> bool {
         match is_service {
             true => !self.is_overdrawn(),
             false => !self.is_full(),
         }
     }
 
-    pub fn usage_as(&self, state: &'static str) -> StateUsage {
+    pub(crate) fn usage_as(&self, state: &'static str) -> StateUsage {
         StateUsage::new(state, self.used_bytes(), self.capacity_bytes())
     }
 
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.0.account.used_bytes.load(Ordering::Relaxed)
     }
 }
@@ -221,15 +221,15 @@ pub(crate) struct StateCharge {
 }
 
 impl StateCharge {
-    pub fn meter(&self) -> &StateMeter {
+    pub(crate) fn meter(&self) -> &StateMeter {
         &self.meter
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn set_bytes(&mut self, bytes: usize) {
+    pub(crate) fn set_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
             // The addition wraps, and so subtracts if the charge shrinks.
@@ -242,7 +242,7 @@ impl StateCharge {
     }
 
     /// Notes that one of the charged entries has changed its size.
-    pub fn replace_bytes(&mut self, before: usize, after: usize) {
+    pub(crate) fn replace_bytes(&mut self, before: usize, after: usize) {
         self.set_bytes(self.bytes + after - before);
     }
 }
@@ -290,29 +290,29 @@ impl EntryQuota {
     }
 
     /// The quota of one of so many tables, which have equal parts.
-    pub fn divided_by(mut self, tables: usize) -> EntryQuota {
+    pub(crate) fn divided_by(mut self, tables: usize) -> EntryQuota {
         self.tables *= tables;
         self.guaranteed_count /= tables;
         self
     }
 
-    pub fn guaranteed_count(&self) -> usize {
+    pub(crate) fn guaranteed_count(&self) -> usize {
         self.guaranteed_count
     }
 
     /// The most entries that the table may have now.
-    pub fn entries_max(&self) -> usize {
+    pub(crate) fn entries_max(&self) -> usize {
         let capacity_bytes = self.charge.meter().capacity_bytes();
         let fitting = capacity_bytes.map_or(usize::MAX, |bytes| bytes / self.entry_bytes);
         self.count_max.min(fitting) / self.tables
     }
 
-    pub fn admits(&self, count: usize) -> bool {
+    pub(crate) fn admits(&self, count: usize) -> bool {
         count <= self.guaranteed_count || count <= self.entries_max()
     }
 
     /// Notes the table's size. It is charged in steps, so that the shards rarely write to their common counter.
-    pub fn set_count(&mut self, count: usize) {
+    pub(crate) fn set_count(&mut self, count: usize) {
         const STEP_ENTRIES: usize = 256;
         self.charge
             .set_bytes(count / STEP_ENTRIES * STEP_ENTRIES * self.entry_bytes);

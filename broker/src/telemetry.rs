@@ -103,7 +103,11 @@ impl Telemetry {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if it asks too soon.
-    pub fn call(&mut self, cx: &Context, reporter: &Reporter<'_>) -> Result<RequestedMetrics, ErrorCode> {
+    pub(crate) fn call(
+        &mut self,
+        cx: &Context,
+        reporter: &Reporter<'_>,
+    ) -> Result<RequestedMetrics, ErrorCode> {
         let now_ms = cx.now.elapsed_ms;
         let client = self.client(cx, reporter);
         if !client.is_due(now_ms) && !client.may_request {
@@ -118,7 +122,7 @@ impl Telemetry {
     /// # Errors
     /// Those of Kafka: INVALID_REQUEST after its last report, THROTTLING_QUOTA_EXCEEDED too soon after the one before,
     /// UNKNOWN_SUBSCRIPTION_ID if its subscription has changed.
-    pub fn report(
+    pub(crate) fn report(
         &mut self,
         cx: &Context,
         reporter: &Reporter<'_>,
@@ -154,14 +158,14 @@ impl Telemetry {
     }
 
     /// A client got the error that its compression is unknown: it may ask for the known ones at once.
-    pub fn allow_request(&mut self, connection: ConnectionId) {
+    pub(crate) fn allow_request(&mut self, connection: ConnectionId) {
         if let Some(client) = self.clients.get_mut(&connection) {
             client.may_request = true;
         }
     }
 
     /// Keeps the values of a report that was read.
-    pub fn keep(&mut self, now_ms: u64, connection: ConnectionId, client_id: Str, samples: Samples) {
+    pub(crate) fn keep(&mut self, now_ms: u64, connection: ConnectionId, client_id: Str, samples: Samples) {
         let Some(client) = self.clients.get(&connection) else {
             return;
         };
@@ -182,7 +186,7 @@ impl Telemetry {
     }
 
     /// A connection is gone.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.left_out.remove(&connection);
         if self.clients.remove(&connection).is_some() {
             self.reports.retain(|_, report| report.connection != connection);
@@ -190,7 +194,7 @@ impl Telemetry {
     }
 
     /// The latest reports, and how many clients' reports are not kept.
-    pub fn latest(&self, now_ms: u64) -> (Vec<Arc<Report>>, usize) {
+    pub(crate) fn latest(&self, now_ms: u64) -> (Vec<Arc<Report>>, usize) {
         let reports = self.reports.values();
         let latest = reports.filter(|report| report.until_ms > now_ms).cloned();
         (latest.collect(), self.left_out.len())

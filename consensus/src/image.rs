@@ -395,7 +395,7 @@ impl MetadataImage {
     }
 
     /// An existing topic that would have the same name in metrics as `name`.
-    pub fn colliding_topic(&self, name: &str) -> Option<&Str> {
+    pub(crate) fn colliding_topic(&self, name: &str) -> Option<&Str> {
         self.names_by_metric.get(&*metric_name(name)?)
     }
 }

@@ -11,7 +11,7 @@ pub mod controller;
 pub mod image;
 pub mod random;
 pub mod record;
-pub mod request;
+mod request;
 pub mod security;
 pub mod standby;
 pub mod state_topics;
@@ -42,7 +42,6 @@ mod state_machine;
 mod tick;
 mod tiers;
 
-pub use self::state_machine::safe_defaults;
 pub use api_error::ApiError;
 pub use applied::{MetadataFailure, PublishedImage};
 pub use backup::{BackupChanged, BackupsImage, InheritedTier, TAKEN_OVER, TiersInherited};
@@ -50,10 +49,9 @@ pub use bootstrap::{BootstrapError, BootstrapMetadata};
 pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_DEFAULTS, TopicDefaults};
 pub use download::SnapshotChunkRequest;
 pub use follower::{LogContent, LogFetchResponse, MetadataFollower};
-pub use image::safe_min_isr;
 pub use image::{
     Broker, ConfigResource, Endpoint, ImageChange, LOSS_EPOCH_STEP, MetadataDelta, MetadataImage, NO_LEADER,
-    PartitionState, Topic, Voter,
+    PartitionState, Topic, Voter, safe_min_isr,
 };
 pub use lease::{LEASE_FEATURE, SESSION_HEARTBEATS, lease_feature_level, lease_ms};
 pub use node::{
@@ -79,6 +77,8 @@ pub use tick::TICK_MS;
 pub use tiers::{
     PartitionTier, TIER_CHANGES_MAX, TIER_FEATURE, TierChange, TierStep, TiersChanged, TiersImage,
 };
+
+pub use self::state_machine::safe_defaults;
 
 #[cfg(test)]
 mod response_tests;

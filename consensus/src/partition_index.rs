@@ -155,7 +155,8 @@ impl MetadataImage {
     }
 
     /// The partitions of which a broker has a replica, in ascending order.
-    pub fn partitions_on(&self, broker: BrokerId) -> impl Iterator<Item = LogKey> {
+    #[cfg(test)]
+    pub(crate) fn partitions_on(&self, broker: BrokerId) -> impl Iterator<Item = LogKey> {
         let partitions = self.index.brokers.get(&broker).into_iter();
         partitions.flat_map(|partitions| partitions.replicas.after(None))
     }
@@ -167,12 +168,12 @@ impl MetadataImage {
     }
 
     /// How many partitions have no leader.
-    pub fn leaderless_count(&self) -> usize {
+    pub(crate) fn leaderless_count(&self) -> usize {
         self.index.leaderless
     }
 
     /// How many partitions have another leader than the preferred one.
-    pub fn displaced_count(&self) -> usize {
+    pub(crate) fn displaced_count(&self) -> usize {
         self.index.displaced
     }
 

@@ -56,11 +56,11 @@ pub struct VoterRecord {
 }
 
 /// [`QuorumChanged::change`]: the member votes from here on.
-pub const QUORUM_VOTES: i8 = 0;
+pub(crate) const QUORUM_VOTES: i8 = 0;
 /// [`QuorumChanged::change`]: the member is removed.
-pub const QUORUM_REMOVED: i8 = 1;
+pub(crate) const QUORUM_REMOVED: i8 = 1;
 /// [`QuorumChanged::change`]: the member follows the log without a vote.
-pub const QUORUM_LEARNS: i8 = 2;
+pub(crate) const QUORUM_LEARNS: i8 = 2;
 
 /// A member joined the quorum, left it, or got its vote.
 #[derive(Clone, Debug, PartialEq, Message)]

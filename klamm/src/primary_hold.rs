@@ -52,13 +52,13 @@ impl Trust {
 
 /// Tells whether this broker has to keep from writing outside its cluster.
 #[derive(Clone)]
-pub struct PrimaryHold {
+pub(crate) struct PrimaryHold {
     trust: watch::Receiver<Trust>,
 }
 
 impl PrimaryHold {
     /// Checks the role for as long as a clone of the result exists. `options` connect to the broker's own cluster.
-    pub fn start(observer: Observer, options: Options) -> PrimaryHold {
+    pub(crate) fn start(observer: Observer, options: Options) -> PrimaryHold {
         let is_broker = observer.standing().0.cluster.is_broker;
         let (sender, trust) = watch::channel(if is_broker {
             Trust::Unconfirmed
@@ -76,18 +76,18 @@ impl PrimaryHold {
         PrimaryHold { trust }
     }
 
-    pub fn applies(&self, image: &MetadataImage) -> bool {
+    pub(crate) fn applies(&self, image: &MetadataImage) -> bool {
         *self.trust.borrow() == Trust::Unconfirmed && role_in(image).is_linked_primary()
     }
 
     /// Whether this broker or another one has stopped waiting, and no confirmation has come since.
-    pub fn is_assumed(&self, image: &MetadataImage) -> bool {
+    pub(crate) fn is_assumed(&self, image: &MetadataImage) -> bool {
         let role = role_in(image);
         role == StoredRole::Assumed || *self.trust.borrow() == Trust::Assumed && role.is_linked_primary()
     }
 
     /// Returns once [`PrimaryHold::applies`] may have another result for the same metadata.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.trust.changed().await.is_err() {
             std::future::pending().await
         }

@@ -4,19 +4,20 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
-use crate::running::{Broker, PATIENCE, read_frame};
 use klamm_protocol::frame::encode_request;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::running::{Broker, PATIENCE, read_frame};
+
 /// A broker on which groups start without waiting for more members.
-pub fn broker() -> Broker {
+pub(crate) fn broker() -> Broker {
     Broker::start(&["group.initial.rebalance.delay.ms=0"])
 }
 
 /// Runs `klamm` with these arguments for this broker.
-pub fn command(broker: &Broker, words: &str) -> Command {
+pub(crate) fn command(broker: &Broker, words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_klamm"));
     command
         .env_clear()
@@ -28,7 +29,7 @@ pub fn command(broker: &Broker, words: &str) -> Command {
     command
 }
 
-pub fn output(broker: &Broker, words: &str, input: &str) -> Output {
+pub(crate) fn output(broker: &Broker, words: &str, input: &str) -> Output {
     let mut child = command(broker, words).spawn().unwrap();
     // A command that fails may end before it has read its input.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
@@ -37,25 +38,25 @@ pub fn output(broker: &Broker, words: &str, input: &str) -> Output {
 
 /// The output of a successful command.
 #[track_caller]
-pub fn says(broker: &Broker, words: &str) -> String {
+pub(crate) fn says(broker: &Broker, words: &str) -> String {
     takes(broker, words, "")
 }
 
 #[track_caller]
-pub fn takes(broker: &Broker, words: &str, input: &str) -> String {
+pub(crate) fn takes(broker: &Broker, words: &str, input: &str) -> String {
     let output = output(broker, words, input);
     assert!(output.status.success(), "{words}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[track_caller]
-pub fn json_of(broker: &Broker, words: &str) -> Value {
+pub(crate) fn json_of(broker: &Broker, words: &str) -> Value {
     serde_json::from_str(&says(broker, &format!("{words} --format json"))).unwrap()
 }
 
 /// The error message of a failing command.
 #[track_caller]
-pub fn fails(broker: &Broker, words: &str) -> String {
+pub(crate) fn fails(broker: &Broker, words: &str) -> String {
     let output = output(broker, words, "");
     assert_eq!(output.status.code(), Some(1), "{words}: {output:?}");
     String::from_utf8(output.stderr).unwrap()

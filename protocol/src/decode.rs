@@ -86,14 +86,14 @@ pub struct Decoder {
 
 impl Decoder {
     /// The longest array, as in Kafka 4.4.
-    pub const MAX_ELEMENTS: usize = 1_000_000;
+    pub(crate) const MAX_ELEMENTS: usize = 1_000_000;
     /// How many elements an array allocates before it has decoded them.
     pub const MAX_INITIAL_CAPACITY: usize = 1_000;
     /// The most tagged fields of one struct, as in Kafka 4.4.
-    pub const MAX_TAGGED_FIELDS: u32 = 10_000;
+    pub(crate) const MAX_TAGGED_FIELDS: u32 = 10_000;
 
     /// The most bytes by which replacing invalid UTF-8 may lengthen all texts together.
-    pub const MAX_TEXT_GROWTH: usize = 16 << 20;
+    pub(crate) const MAX_TEXT_GROWTH: usize = 16 << 20;
 
     /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Decoder {

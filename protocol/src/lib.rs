@@ -9,7 +9,7 @@
 extern crate self as klamm_protocol;
 
 pub mod decided_commits;
-pub mod error_code;
+mod error_code;
 pub mod frame;
 pub mod ids;
 pub mod message;

@@ -43,7 +43,7 @@ const DESCRIPTIONS: &[&str] = &["class", "location", "ms", "path", "provider", "
 const ORACLE: &[&str] = &["oracle:thin", "oracle:oci"];
 
 /// Whether a setting or a parameter of this name holds a secret.
-pub fn is_secret(name: &str) -> bool {
+pub(crate) fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let words = Vec::from_iter(name.split(|letter: char| !letter.is_ascii_alphanumeric()));
     let (joined, last) = (words.concat(), words.last().copied().unwrap_or_default());

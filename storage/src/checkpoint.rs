@@ -23,7 +23,7 @@ const SIZE_LIMIT: usize = 64 * 1024 * 1024;
 
 /// Why a checkpoint cannot be used.
 #[derive(Debug, Error)]
-pub enum CheckpointError {
+pub(crate) enum CheckpointError {
     /// The file cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -33,13 +33,13 @@ pub enum CheckpointError {
 }
 
 /// Offsets by topic name and partition.
-pub type Offsets = BTreeMap<(String, i32), i64>;
+pub(crate) type Offsets = BTreeMap<(String, i32), i64>;
 
 /// Reads one of a log directory's offset checkpoints; a missing file holds nothing.
 ///
 /// # Errors
 /// [`CheckpointError`]. No checkpoint is essential; the caller decides how to continue without it.
-pub fn read_offsets(fs: &dyn Fs, path: &Path) -> Result<Offsets, CheckpointError> {
+pub(crate) fn read_offsets(fs: &dyn Fs, path: &Path) -> Result<Offsets, CheckpointError> {
     let Some(content) = read(fs, path)? else {
         return Ok(Offsets::new());
     };
@@ -60,7 +60,7 @@ pub fn read_offsets(fs: &dyn Fs, path: &Path) -> Result<Offsets, CheckpointError
 }
 
 /// Replaces one of a log directory's offset checkpoints, durably.
-pub fn write_offsets<'a>(
+pub(crate) fn write_offsets<'a>(
     fs: &dyn Fs,
     path: &Path,
     offsets: impl Iterator<Item = (&'a str, i32, i64)>,

@@ -64,7 +64,7 @@ impl LeaderEpochs {
     /// Where `requested` ended: the largest known epoch at or below it, and the offset at which the next epoch begins
     /// (`log_end_offset` for the latest). `None` when `requested` is -1, newer than every known epoch, or when no
     /// epoch is known (Kafka: `LeaderEpochFileCache.endOffsetFor`).
-    pub fn end_offset_for(&self, requested: i32, log_end_offset: i64) -> Option<(i32, i64)> {
+    pub(crate) fn end_offset_for(&self, requested: i32, log_end_offset: i64) -> Option<(i32, i64)> {
         let latest = self.latest().filter(|_| requested >= 0)?;
         if requested == latest {
             return Some((latest, log_end_offset));

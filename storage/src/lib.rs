@@ -10,7 +10,7 @@
 pub mod backup;
 pub mod bug;
 mod check;
-pub mod checkpoint;
+mod checkpoint;
 mod compaction;
 mod epochs;
 mod files;
@@ -18,7 +18,7 @@ mod index;
 pub mod io_queue;
 #[cfg(test)]
 mod kafka_tests;
-pub mod log;
+mod log;
 pub mod log_dir;
 mod log_key;
 mod loss;
@@ -67,4 +67,3 @@ pub use recovery::OpenError;
 pub use scrub::{ScrubCursor, ScrubJob};
 pub use tail::TailCache;
 pub use transactions::AbortedTransaction;
-pub use write_time::written_at;

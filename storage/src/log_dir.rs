@@ -54,7 +54,7 @@ use crate::segment::ignore_not_found;
 use crate::sys::{self, FileLock, Fs, Mode};
 
 /// The layout of directories that this release writes. A directory written by a newer release is refused.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// Locked while a process uses the directory.
 pub const LOCK_FILE: &str = ".lock";

@@ -290,13 +290,6 @@ impl LogTail {
         }
     }
 
-    /// Drops the batches below `offset`, unless a reader lags.
-    pub(crate) fn forget_unless_read(&self, offset: i64) {
-        if !self.has_lagging_reader() {
-            self.release(offset, 0);
-        }
-    }
-
     /// Drops the batches that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
     pub(crate) fn release_behind_readers(&self, offset: i64, new_bytes: u64) {
         let kept_bytes = match self.has_lagging_reader() {
@@ -415,8 +408,9 @@ impl Drop for LogTail {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use klamm_protocol::record::{BatchBuilder, Compression};
+
+    use super::*;
 
     fn batch(base_offset: i64, size: usize) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None);
@@ -429,21 +423,6 @@ mod tests {
             TailRead::Miss => None,
             TailRead::Hit { next_offset, .. } => Some(next_offset),
         }
-    }
-
-    #[test]
-    fn a_log_gives_up_committed_batches_until_it_has_a_reader() {
-        let tail = TailCache::new(1 << 20);
-        let log = LogTail::new(&tail);
-        log.push(&batch(0, 50_000));
-        assert_eq!(offsets(&log, 0, 9, usize::MAX, true), Some(1), "a follower");
-        log.forget_unless_read(1);
-        assert_eq!(tail.bytes(), ENTRY_OVERHEAD_BYTES);
-        assert_eq!(tail.held_bytes.load(Ordering::Relaxed), 0);
-        assert_eq!(offsets(&log, 0, 9, usize::MAX, true), None, "the first consumer");
-        log.push(&batch(1, 50_000));
-        log.forget_unless_read(2);
-        assert_eq!(offsets(&log, 1, 9, usize::MAX, true), Some(2));
     }
 
     #[test]

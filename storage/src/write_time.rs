@@ -6,7 +6,7 @@ use klamm_protocol::record::BatchHeader;
 pub(crate) const MARKERS_MAX: usize = 1_000;
 
 /// When a batch was written; `None` for records that carry no time.
-pub fn written_at(header: &BatchHeader) -> Option<i64> {
+pub(crate) fn written_at(header: &BatchHeader) -> Option<i64> {
     let ms = if header.attributes.is_log_append_time() {
         header.max_timestamp_ms
     } else {

@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::text;
 
 /// The largest accepted file, in bytes.
-pub const FILE_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a file that a setting names, which may be binary. One with a byte order mark is converted to UTF-8 without a
 /// mark.

@@ -12,7 +12,7 @@ use klamm_security::tls::{CertificateInfo, KeyAndChain, KeyStatus, KeyStores};
 use rustls::pki_types::CertificateDer;
 
 use crate::clock::unix_ms;
-use crate::reloadable::FileStates;
+use crate::file_states::FileStates;
 use crate::sync::lock;
 
 /// How long after a refusal the same files are read again: a certificate may have become valid.
@@ -120,7 +120,7 @@ impl<F: StoreFiles> KeyWatcher<F> {
     }
 
     /// Like [`KeyWatcher::current`], on a thread that may block.
-    pub fn current_blocking(&self) -> F::Config {
+    pub(crate) fn current_blocking(&self) -> F::Config {
         self.renew();
         lock(&self.in_use).config.clone()
     }

@@ -7,13 +7,13 @@
 pub mod clock;
 mod dial;
 mod file;
+mod file_states;
 pub mod key_watcher;
 pub mod memory;
 pub mod oauth;
 pub mod outbound;
 pub mod properties;
 pub mod providers;
-mod reloadable;
 pub mod security_settings;
 pub mod socket;
 pub mod sync;
@@ -22,6 +22,6 @@ pub mod time;
 pub mod web;
 
 pub use dial::{Dial, DialFuture, LoginStream, Stream, Tcp, WebLogin, WebToken};
-pub use file::{FILE_BYTES_MAX, read_setting_file, read_setting_text};
-pub use reloadable::{FileStates, Reloadable};
+pub use file::{read_setting_file, read_setting_text};
+pub use file_states::FileStates;
 pub use security_settings::SettingError;

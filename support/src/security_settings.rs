@@ -27,6 +27,7 @@ const FILE_SETTINGS: [&str; 4] = [
     "ssl.truststore.location",
 ];
 
+/// librdkafka's setting that switches the check of a server's certificate off.
 pub const VERIFICATION: &str = "enable.ssl.certificate.verification";
 
 /// An invalid setting.
@@ -39,6 +40,7 @@ pub struct SettingError {
     pub problem: String,
 }
 
+/// The error for a setting with this problem.
 pub fn invalid_setting(setting: &'static str, problem: impl ToString) -> SettingError {
     SettingError {
         setting,
@@ -46,9 +48,11 @@ pub fn invalid_setting(setting: &'static str, problem: impl ToString) -> Setting
     }
 }
 
+/// A client's settings. They are looked up by Java's names, and also found under librdkafka's.
 pub struct SecuritySettings(pub BTreeMap<String, String>);
 
 impl SecuritySettings {
+    /// A setting's value; `None` if it is missing or blank.
     pub fn text(&self, name: &'static str) -> Option<&str> {
         self.find(name).map(|(_, value)| value)
     }
@@ -60,6 +64,7 @@ impl SecuritySettings {
         names.find_map(|name| Some((name, self.0.get(name)?.trim())).filter(|(_, value)| !value.is_empty()))
     }
 
+    /// Like [`SecuritySettings::text`], for a password.
     pub fn secret(&self, name: &'static str) -> Option<Secret> {
         self.text(name).map(Secret::new)
     }
@@ -71,7 +76,7 @@ impl SecuritySettings {
     }
 
     /// Whether the settings name a trust store. In librdkafka, `probe` means the CA certificates of the operating system.
-    pub fn has_trust_store(&self) -> bool {
+    pub(crate) fn has_trust_store(&self) -> bool {
         match self.find("ssl.truststore.location") {
             Some(found) => found != ("ssl.ca.location", "probe"),
             None => self.text("ssl.truststore.certificates").is_some(),
@@ -121,6 +126,7 @@ impl SecuritySettings {
         self.text(name).map_or(Ok(Vec::new()), read)
     }
 
+    /// The client's own key and certificates, if it has any.
     pub fn key(&self) -> Result<Option<KeyAndChain>, SettingError> {
         let key_password = self.secret("ssl.key.password");
         let name = "ssl.keystore.location";
@@ -139,6 +145,7 @@ impl SecuritySettings {
         key.map(Some).map_err(|error| invalid_setting(name, error))
     }
 
+    /// The TLS configuration of a client with these stores.
     pub fn tls(&self, stores: &KeyStores) -> Result<Arc<ClientConfig>, SettingError> {
         let trusted = stores.trusted().to_vec();
         let is_unchecked = self

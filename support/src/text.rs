@@ -53,7 +53,7 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
 }
 
 /// The text after a byte order mark; `None` if there is no mark.
-pub fn decode_with_bom(bytes: &[u8]) -> io::Result<Option<Cow<'_, str>>> {
+pub(crate) fn decode_with_bom(bytes: &[u8]) -> io::Result<Option<Cow<'_, str>>> {
     let mark = Encoding::for_bom(bytes);
     mark.map(|(encoding, length)| decode_strictly(encoding, &bytes[length..]))
         .transpose()

@@ -30,9 +30,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// How many redirects are followed.
-pub const REDIRECTS_MAX: usize = 5;
+pub(crate) const REDIRECTS_MAX: usize = 5;
 
-pub const NO_RESPONSE: &str = "it does not answer";
+pub(crate) const NO_RESPONSE: &str = "it does not answer";
 
 /// A client for one server, with one request at a time. The caller sets the time limit.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Client {
     }
 
     /// A client for the server of a URL. `tls` is for an `https` URL.
-    pub fn with_tls(url: &Uri, tls: Option<TlsDialer>) -> Result<Client, String> {
+    pub(crate) fn with_tls(url: &Uri, tls: Option<TlsDialer>) -> Result<Client, String> {
         let authority = url.authority().ok_or("the address names no host")?;
         let (dial, usual_port): (Arc<dyn Dial>, _) = match tls {
             Some(dialer) => (Arc::new(dialer), 443),
@@ -152,7 +152,7 @@ impl Client {
 
 /// Opens streams with TLS.
 #[derive(Debug)]
-pub struct TlsDialer {
+pub(crate) struct TlsDialer {
     pub config: Arc<ClientConfig>,
     /// Rewords the error of a handshake.
     pub reword: fn(io::Error) -> io::Error,
@@ -170,15 +170,6 @@ impl Dial for TlsDialer {
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }
-}
-
-/// A form, with the name and password of the client that sends it.
-#[derive(Clone, Debug)]
-pub struct Form {
-    /// Name and password, for basic authentication.
-    pub client: (String, Secret),
-    /// The form, encoded.
-    pub body: String,
 }
 
 /// Why a URL has given no content. It has nothing of the response's body, which may be secret.
@@ -230,7 +221,7 @@ pub async fn get_with_token(
 }
 
 /// Like [`get`]. With a form, it posts that, and follows no redirect.
-pub async fn get_or_post_form(
+pub(crate) async fn get_or_post_form(
     client: Option<&(String, Secret)>,
     url: &str,
     trusted: Option<Vec<CertificateDer<'static>>>,
@@ -330,7 +321,7 @@ async fn fetch_from_server(
 }
 
 /// The URL that a redirect leads to; `None` if it is neither https nor has the scheme of `from`.
-pub fn redirect_target(from: &str, location: &str) -> Option<String> {
+pub(crate) fn redirect_target(from: &str, location: &str) -> Option<String> {
     let from: Uri = from.parse().ok()?;
     let (scheme, authority) = (from.scheme_str()?, from.authority()?);
     let url = match location.split_once("://") {

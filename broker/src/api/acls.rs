@@ -169,7 +169,7 @@ pub(crate) fn delete(
 
 impl PendingAclChange {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(self, response: Result<ControllerResponse, ErrorCode>) -> Response {
+    pub(crate) fn on_controller_response(self, response: Result<ControllerResponse, ErrorCode>) -> Response {
         match (self, response) {
             (PendingAclChange::Create(results), Ok(ControllerResponse::Security(_))) => {
                 created(results).into()

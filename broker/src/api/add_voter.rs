@@ -67,7 +67,7 @@ fn find(cx: &Context, request: &AddRaftVoterRequest) -> Result<Voter, ApiError> 
 
 impl PendingAddVoter {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> AddRaftVoterResponse {

@@ -368,7 +368,7 @@ fn alter(
 
 impl PendingAlterConfigs {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(self, response: Result<ControllerResponse, ErrorCode>) -> Response {
+    pub(crate) fn on_controller_response(self, response: Result<ControllerResponse, ErrorCode>) -> Response {
         let results = match response {
             Ok(ControllerResponse::AlterConfigs(results)) => results,
             other => {

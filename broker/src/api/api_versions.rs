@@ -35,14 +35,14 @@ const MIN_0_SINCE: i16 = 4;
 
 /// The response to a version of ApiVersions that this broker does not know: version 0 with the known versions of
 /// ApiVersions (KIP-511).
-pub fn unsupported() -> ApiVersionsResponse {
+pub(crate) fn unsupported() -> ApiVersionsResponse {
     let mut response = refused(ErrorCode::UNSUPPORTED_VERSION);
     response.api_keys = table(SERVED).filter(|api| api.api_key == API_VERSIONS).collect();
     response
 }
 
 /// The response of this node. `for_nodes`: the request came to a controller's listener.
-pub fn respond(
+pub(crate) fn respond(
     request: &ApiVersionsRequest,
     version: i16,
     image: &MetadataImage,

@@ -186,7 +186,7 @@ pub(crate) fn alter(
 
 impl PendingAlterQuotas {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         mut self,
         result: Result<ControllerResponse, ErrorCode>,
     ) -> AlterClientQuotasResponse {

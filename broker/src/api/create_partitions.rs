@@ -40,7 +40,7 @@ pub(crate) fn begin(
 
 impl PendingCreatePartitions {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         cx: &mut Context,
         replicas: &mut Replicas,

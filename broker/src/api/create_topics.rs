@@ -45,7 +45,7 @@ pub(crate) fn begin(
 
 impl PendingCreateTopics {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         cx: &mut Context,
         replicas: &mut Replicas,

@@ -107,7 +107,7 @@ fn not_created(error_code: ErrorCode) -> CreateDelegationTokenResponse {
 
 impl PendingTokenChange {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         cx: &Context,
         response: Result<ControllerResponse, ErrorCode>,

@@ -72,7 +72,7 @@ pub(crate) fn begin(
 
 impl PendingDeleteRecords {
     /// Builds the response after the wait. The partitions in `failed` get their error codes.
-    pub fn settled(
+    pub(crate) fn settled(
         mut self,
         cx: &Context,
         replicas: &Replicas,

@@ -58,7 +58,7 @@ pub(crate) fn begin(
 
 impl PendingDeleteTopics {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> DeleteTopicsResponse {

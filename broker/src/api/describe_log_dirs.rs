@@ -184,7 +184,7 @@ fn describe_log(
 
 impl PendingDescribeLogDirs {
     /// Handles the result of a job that has measured a disk.
-    pub fn measured(
+    pub(crate) fn measured(
         mut self,
         cx: &Context,
         replicas: &Replicas,

@@ -74,7 +74,7 @@ fn request_error(version: i16, code: ErrorCode) -> ErrorCode {
 
 impl PendingElectLeaders {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> ElectLeadersResponse {

@@ -23,7 +23,7 @@ pub(crate) struct ForwardedRequest {
 
 impl ForwardedRequest {
     /// Called when the client has disconnected, so that the request is not sent again.
-    pub fn forget_request(&mut self) {
+    pub(crate) fn forget_request(&mut self) {
         self.parts = Vec::new();
         self.request = Request::UnsupportedApiVersions;
     }

@@ -109,7 +109,7 @@ pub(crate) fn begin(
 
 impl PendingListOffsets {
     /// Builds the response from the offsets that a job has looked up.
-    pub fn looked_up(mut self, results: Vec<Result<FoundOffset, ReadFailure>>) -> ListOffsetsResponse {
+    pub(crate) fn looked_up(mut self, results: Vec<Result<FoundOffset, ReadFailure>>) -> ListOffsetsResponse {
         for ((topic, partition), result) in self.positions.into_iter().zip(results) {
             let result = result.map_err(|failure| match failure {
                 // A retriable code, so that the client refreshes its metadata and asks again.

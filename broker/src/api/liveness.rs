@@ -29,7 +29,7 @@ pub(crate) struct ServingReplicas {
 }
 
 impl<'a> BrokerLiveness<'a> {
-    pub fn new(
+    pub(crate) fn new(
         cx: &'a Context,
         replicas: &'a Replicas,
         unreachable: &UnreachableBrokers,
@@ -46,7 +46,12 @@ impl<'a> BrokerLiveness<'a> {
     }
 
     /// The leader and the offline replicas of a partition (Kafka: `KRaftMetadataCache.isReplicaOffline`).
-    pub fn serving(&self, topic_id: TopicId, index: i32, partition: &PartitionState) -> ServingReplicas {
+    pub(crate) fn serving(
+        &self,
+        topic_id: TopicId,
+        index: i32,
+        partition: &PartitionState,
+    ) -> ServingReplicas {
         let key = LogKey {
             topic_id,
             partition: index,
@@ -66,7 +71,7 @@ impl<'a> BrokerLiveness<'a> {
     }
 
     /// Whether a broker runs, but without the client's listener.
-    pub fn lacks_listener(&self, id: BrokerId) -> bool {
+    pub(crate) fn lacks_listener(&self, id: BrokerId) -> bool {
         let broker = self.cx.image.broker(id);
         broker.is_some_and(|broker| !self.cx.is_fenced(broker)) && self.usable_broker(id).is_none()
     }

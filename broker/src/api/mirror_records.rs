@@ -61,7 +61,7 @@ pub(crate) fn begin(
 
 impl PendingMirrorRecords {
     /// Builds the response. The records are on every in-sync replica, unless the partition is in `failed`.
-    pub fn acknowledged(
+    pub(crate) fn acknowledged(
         self,
         cx: &mut Context,
         replicas: &mut Replicas,

@@ -21,11 +21,11 @@ pub(crate) enum NextAction<T> {
 }
 
 impl<T> NextAction<T> {
-    pub fn respond(response: impl Into<Response>) -> NextAction<T> {
+    pub(crate) fn respond(response: impl Into<Response>) -> NextAction<T> {
         NextAction::Respond(response.into())
     }
 
-    pub fn map<U>(self, how: impl FnOnce(T) -> U) -> NextAction<U> {
+    pub(crate) fn map<U>(self, how: impl FnOnce(T) -> U) -> NextAction<U> {
         match self {
             NextAction::Respond(response) => NextAction::Respond(response),
             NextAction::NoResponse => NextAction::NoResponse,

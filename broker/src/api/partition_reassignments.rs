@@ -61,7 +61,7 @@ pub(crate) fn alter(
 
 impl PendingReassignments {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         reply: Result<ControllerResponse, ErrorCode>,
     ) -> AlterPartitionReassignmentsResponse {

@@ -119,7 +119,7 @@ pub(crate) struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    pub fn begin(mut self, request: ProduceCall) -> NextAction<Produce> {
+    pub(crate) fn begin(mut self, request: ProduceCall) -> NextAction<Produce> {
         if self.caller.version < BATCHES_SINCE {
             self.count_inline_conversions(&request);
         }
@@ -169,7 +169,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request after a wait.
-    pub fn resume(mut self, produce: Produce) -> NextAction<Produce> {
+    pub(crate) fn resume(mut self, produce: Produce) -> NextAction<Produce> {
         match produce {
             Produce::Opening(call) => self.prepare(call),
             _ => NextAction::Wait(produce),
@@ -225,7 +225,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the batches that the job has prepared.
-    pub fn prepared(mut self, produce: Produce, prepared: Vec<PreparedBatch>) -> NextAction<Produce> {
+    pub(crate) fn prepared(mut self, produce: Produce, prepared: Vec<PreparedBatch>) -> NextAction<Produce> {
         let Produce::Preparing(mut call) = produce else {
             return NextAction::Wait(produce);
         };
@@ -295,7 +295,7 @@ impl Handler<'_> {
     }
 
     /// Handles the coordinator's response: the partitions that are not in the transaction. Their batches are refused.
-    pub fn on_transaction_verified(
+    pub(crate) fn on_transaction_verified(
         self,
         produce: Produce,
         missing: Result<PartitionsByTopic, ErrorCode>,
@@ -334,7 +334,7 @@ impl Handler<'_> {
     }
 
     /// Assigns offsets and appends.
-    pub fn append(self, call: PendingProduce) -> NextAction<Produce> {
+    pub(crate) fn append(self, call: PendingProduce) -> NextAction<Produce> {
         let must_verify = self.must_verify();
         let confirms_to_source = confirms_to_source(self.caller);
         let mut response = ProduceResponse::default();
@@ -447,7 +447,7 @@ impl Handler<'_> {
 
 impl Produce {
     /// Builds the response. All batches are acknowledged, except those for the partitions in `failed`.
-    pub fn acknowledged(self, failed: Vec<(LogKey, ErrorCode)>) -> NextAction<Produce> {
+    pub(crate) fn acknowledged(self, failed: Vec<(LogKey, ErrorCode)>) -> NextAction<Produce> {
         let Produce::Appended(mut response, positions) = self else {
             return NextAction::Wait(self);
         };

@@ -192,7 +192,7 @@ fn copied_credential(hash: ScramHash, negated: i32, salt: &[u8], keys: &[u8]) ->
 
 impl PendingScramChange {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> AlterUserScramCredentialsResponse {

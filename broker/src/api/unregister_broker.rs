@@ -39,7 +39,7 @@ pub(crate) fn begin(
 
 impl PendingUnregisterBroker {
     /// Builds the response from the controller's result.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> UnregisterBrokerResponse {

@@ -83,7 +83,7 @@ fn downgrade_error(cx: &Context, name: &str, level: i16) -> Option<&'static str>
 
 impl PendingUpdateFeatures {
     /// Builds the response from the controller's result. The controller changes all features, or none.
-    pub fn on_controller_response(
+    pub(crate) fn on_controller_response(
         self,
         response: Result<ControllerResponse, ErrorCode>,
     ) -> UpdateFeaturesResponse {

@@ -77,7 +77,7 @@ fn first_few(all: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 impl BackupChecks {
-    pub fn new(bucket: Arc<dyn Bucket>) -> BackupChecks {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> BackupChecks {
         BackupChecks {
             bucket,
             runs: [None, None],
@@ -99,26 +99,26 @@ impl BackupChecks {
     }
 
     /// Records that a client waits for the check of this attempt, or of a later one.
-    pub fn request(&mut self, attempt: i64) {
+    pub(crate) fn request(&mut self, attempt: i64) {
         self.requested = attempt;
     }
 
     /// Whether a check is running. Its backup must not be deleted meanwhile.
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.runs.iter().any(Option::is_some)
     }
 
     /// Whether a check has found a backup complete, and none has found a defect since.
-    pub fn has_found_whole(&self) -> bool {
+    pub(crate) fn has_found_whole(&self) -> bool {
         self.whole_ms.is_some() && self.lost.is_empty() && self.defects().next().is_none()
     }
 
     /// Why the latest backup cannot be restored as a whole.
-    pub fn defects(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn defects(&self) -> impl Iterator<Item = &String> {
         self.left_out.iter().chain(self.defects.iter().flatten())
     }
 
-    pub fn describe(&self, cx: &Context, response: BackupResponse) -> BackupResponse {
+    pub(crate) fn describe(&self, cx: &Context, response: BackupResponse) -> BackupResponse {
         let age_ms = |since_ms: u64| (cx.now.elapsed_ms - since_ms).cast_signed();
         BackupResponse {
             finished: self.whole,
@@ -133,14 +133,14 @@ impl BackupChecks {
     }
 
     /// Stops all checks, as another broker makes the backups now.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         (self.runs, self.failure, self.due_ms) = ([None, None], None, 0);
         self.left_out.clear();
         self.defects.iter_mut().for_each(Vec::clear);
     }
 
     /// Called when an attempt has finished the backup `name`.
-    pub fn on_finished(
+    pub(crate) fn on_finished(
         &mut self,
         cx: &Context,
         attempt: i64,
@@ -178,14 +178,14 @@ impl BackupChecks {
     }
 
     /// Checks the backup `base`. Called when attempts keep failing, as a damaged base may be the cause.
-    pub fn suspect(&mut self, cx: &Context, base: BackupName) {
+    pub(crate) fn suspect(&mut self, cx: &Context, base: BackupName) {
         if self.runs[0].is_none() {
             self.begin(cx, base, false, (0, PACE_MS));
         }
     }
 
     /// Reads a backup back.
-    pub fn verify(&mut self, cx: &Context, name: BackupName) {
+    pub(crate) fn verify(&mut self, cx: &Context, name: BackupName) {
         self.begin(cx, name, true, (0, 0));
     }
 
@@ -200,12 +200,12 @@ impl BackupChecks {
         });
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let waiting = self.runs.iter().flatten().filter_map(|run| run.next.as_ref());
         waiting.map(|(due_ms, _)| *due_ms).min()
     }
 
-    pub fn poll(&mut self, cx: &mut Context) {
+    pub(crate) fn poll(&mut self, cx: &mut Context) {
         for run in self.runs.iter_mut().flatten() {
             if let Some((_, checking)) = run.next.take_if(|(due_ms, _)| *due_ms <= cx.now.elapsed_ms) {
                 let (bucket, serial, task) = (Arc::clone(&self.bucket), run.serial, Task::Check(checking));
@@ -214,7 +214,7 @@ impl BackupChecks {
         }
     }
 
-    pub fn on_step(
+    pub(crate) fn on_step(
         &mut self,
         cx: &Context,
         serial: i64,

@@ -158,7 +158,7 @@ impl BackupAttempt {
 }
 
 impl BackupCoordinator {
-    pub fn new(bucket: Arc<dyn Bucket>) -> BackupCoordinator {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> BackupCoordinator {
         BackupCoordinator {
             checks: BackupChecks::new(Arc::clone(&bucket)),
             bucket,
@@ -178,13 +178,13 @@ impl BackupCoordinator {
     }
 
     /// Records that a client waits for a backup that has not begun yet.
-    pub fn request(&mut self) {
+    pub(crate) fn request(&mut self) {
         self.is_requested = true;
         self.checks.request(self.begun + 1);
     }
 
     /// What the latest backup lacks, and why old ones stay.
-    pub fn problem(&self, cx: &Context) -> Option<String> {
+    pub(crate) fn problem(&self, cx: &Context) -> Option<String> {
         let first = self.checks.defects().next().or(self.retention.failure.as_ref());
         let overdue = self.retention.is_overdue(cx).then_some(OVERDUE);
         let problems = Vec::from_iter(first.map(String::as_str).into_iter().chain(overdue));
@@ -192,12 +192,12 @@ impl BackupCoordinator {
     }
 
     /// The time since a check last found a backup complete; `None` if another broker makes the backups.
-    pub fn unchecked_ms(&self, cx: &Context) -> Option<u64> {
+    pub(crate) fn unchecked_ms(&self, cx: &Context) -> Option<u64> {
         let since_ms = self.checks.whole_ms.unwrap_or(0);
         self.is_active.then(|| cx.now.elapsed_ms - since_ms)
     }
 
-    pub fn describe(&self, cx: &Context, response: BackupResponse) -> BackupResponse {
+    pub(crate) fn describe(&self, cx: &Context, response: BackupResponse) -> BackupResponse {
         let failure = self.failure.as_ref().or(self.checks.failure.as_ref());
         let failure = failure
             .filter(|_| self.is_active)
@@ -214,7 +214,7 @@ impl BackupCoordinator {
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let attempt_ms = match &self.attempt {
             Some(attempt) if attempt.in_flight.len() < attempt.missing.len() => {
                 Some(attempt.deadline_ms.min(attempt.retry_ms.0))
@@ -225,7 +225,7 @@ impl BackupCoordinator {
         earliest([attempt_ms, self.checks.next_deadline_ms()])
     }
 
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, leader: &mut BackupLeader) {
+    pub(crate) fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, leader: &mut BackupLeader) {
         self.is_active = leader.serves && coordinator_of(cx) == Some(cx.broker());
         let could_write = std::mem::replace(&mut self.may_write, replicas.may_write_to_bucket(cx));
         if self.may_write && !could_write && self.failures > 0 {
@@ -291,7 +291,12 @@ impl BackupCoordinator {
         self.attempt = Some(attempt);
     }
 
-    pub fn on_listed(&mut self, cx: &mut Context, serial: i64, names: Result<Vec<BackupName>, String>) {
+    pub(crate) fn on_listed(
+        &mut self,
+        cx: &mut Context,
+        serial: i64,
+        names: Result<Vec<BackupName>, String>,
+    ) {
         let names = names.and_then(|mut names| {
             names.retain(|name| *name.cluster_id == *cx.image.cluster_id);
             let backups = &cx.image.backups;
@@ -406,7 +411,12 @@ impl BackupCoordinator {
         Ok(())
     }
 
-    pub fn on_response(&mut self, serial: i64, from: BrokerId, response: Result<BackupResponse, String>) {
+    pub(crate) fn on_response(
+        &mut self,
+        serial: i64,
+        from: BrokerId,
+        response: Result<BackupResponse, String>,
+    ) {
         if let Some(attempt) = self.attempt.as_mut().filter(|_| serial == self.begun)
             && attempt.in_flight.remove(&from)
             && let Err(reason) = record_response(attempt, from, response)
@@ -445,7 +455,12 @@ impl BackupCoordinator {
         }
     }
 
-    pub fn on_written(&mut self, cx: &mut Context, serial: i64, result: Result<ManifestResult, String>) {
+    pub(crate) fn on_written(
+        &mut self,
+        cx: &mut Context,
+        serial: i64,
+        result: Result<ManifestResult, String>,
+    ) {
         let result = result.and_then(|written| match written {
             ManifestResult::Done(is_written, left_out) => Ok((is_written, left_out)),
             ManifestResult::Lacks(defects) => {
@@ -515,7 +530,7 @@ impl BackupCoordinator {
         }
     }
 
-    pub fn on_pruned(&mut self, cx: &mut Context, result: Result<Box<BackupPruner>, String>) {
+    pub(crate) fn on_pruned(&mut self, cx: &mut Context, result: Result<Box<BackupPruner>, String>) {
         match result {
             Ok(pruner) if pruner.horizon().is_none() && self.is_active => self.run(cx, Task::Prune(pruner)),
             result => self.retention.end(cx, result.map(|pruner| pruner.horizon())),

@@ -17,7 +17,7 @@ impl GracePeriods {
     ///
     /// # Errors
     /// A partition whose grace period is not over, so that the backup should wait for it.
-    pub fn check_grace_period(&mut self, keys: &[LogKey], now_ms: u64) -> Result<(), LogKey> {
+    pub(crate) fn check_grace_period(&mut self, keys: &[LogKey], now_ms: u64) -> Result<(), LogKey> {
         let since = |key: &LogKey| (*key, self.0.get(key).copied().unwrap_or(now_ms));
         self.0 = keys.iter().map(since).collect_map();
         let awaited = self.0.iter().find(|(_, since_ms)| now_ms < **since_ms + GRACE_MS);

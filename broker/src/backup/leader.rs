@@ -68,7 +68,7 @@ fn failed(reason: impl Into<String>) -> StepError {
 }
 
 impl BackupLeader {
-    pub fn new(bucket: Arc<dyn Bucket>) -> BackupLeader {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> BackupLeader {
         BackupLeader {
             bucket,
             serves: false,
@@ -83,12 +83,12 @@ impl BackupLeader {
     }
 
     /// The manifest with this number, if it is loaded.
-    pub fn base(&self, number: i64) -> Option<Arc<Manifest>> {
+    pub(crate) fn base(&self, number: i64) -> Option<Arc<Manifest>> {
         let base = self.base.as_ref().filter(|(loaded, _)| *loaded == number);
         base.map(|(_, manifest)| Arc::clone(manifest))
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let part = self.part.as_ref()?;
         let uploads_ms = match &part.stage {
             BackupStage::Uploading(uploads) => uploads.next_deadline_ms(),
@@ -97,7 +97,7 @@ impl BackupLeader {
         earliest([Some(part.deadline_ms), uploads_ms])
     }
 
-    pub fn respond(
+    pub(crate) fn respond(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -241,7 +241,7 @@ impl BackupLeader {
         self.part = next.map(|stage| LocalBackup { stage, ..part });
     }
 
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         let Some(part) = &mut self.part else { return };
         if !self.serves || part.deadline_ms <= cx.now.elapsed_ms {
             return self.end(cx, replicas, None);
@@ -269,7 +269,13 @@ impl BackupLeader {
     }
 
     /// Handles the result of a job of the backup `number`.
-    pub fn on_job(&mut self, cx: &mut Context, replicas: &Replicas, number: i64, outcome: LeaderOutcome) {
+    pub(crate) fn on_job(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        number: i64,
+        outcome: LeaderOutcome,
+    ) {
         let stage = self.part.as_mut().filter(|part| part.number == number);
         match (outcome, stage.map(|part| &mut part.stage)) {
             (LeaderOutcome::Loaded(number, result), _) => {

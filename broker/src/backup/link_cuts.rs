@@ -81,14 +81,14 @@ impl CutAttempt {
 }
 
 impl LinkCuts {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let held = self.held.values().map(|(deadline_ms, _)| *deadline_ms);
         let attempts = self.attempts.values().map(|attempt| attempt.deadline_ms);
         held.chain(attempts).min()
     }
 
     /// Drops the cuts whose next step is overdue.
-    pub fn expire(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn expire(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         let now_ms = cx.now.elapsed_ms;
         self.attempts.retain(|_, attempt| attempt.deadline_ms > now_ms);
         self.held.retain(|_, (deadline_ms, _)| *deadline_ms > now_ms);
@@ -136,7 +136,7 @@ impl LinkCuts {
     }
 
     /// Handles a broker's response to a step.
-    pub fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,

@@ -56,14 +56,14 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub fn new(bucket: Arc<dyn Bucket>) -> Backups {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> Backups {
         Backups {
             coordinator: BackupCoordinator::new(Arc::clone(&bucket)),
             leader: BackupLeader::new(bucket),
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
             self.coordinator.next_deadline_ms(),
             self.leader.next_deadline_ms(),
@@ -71,13 +71,13 @@ impl Backups {
     }
 
     /// Does what is due. A broker that does not serve, because it starts or stops, takes no part.
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, serves: bool) {
+    pub(crate) fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, serves: bool) {
         self.leader.serves = serves;
         self.coordinator.poll(cx, replicas, &mut self.leader);
         self.leader.poll(cx, replicas);
     }
 
-    pub fn on_job(&mut self, cx: &mut Context, replicas: &mut Replicas, mut done: BackupDone) {
+    pub(crate) fn on_job(&mut self, cx: &mut Context, replicas: &mut Replicas, mut done: BackupDone) {
         // With one replica, a fault would take the partition out of service, which has not needed these records so far.
         done.faults.retain(|(key, _)| {
             replicas
@@ -97,7 +97,12 @@ impl Backups {
     }
 
     /// Handles a broker's response to a step of this attempt.
-    pub fn on_reply(&mut self, serial: i64, from: BrokerId, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_reply(
+        &mut self,
+        serial: i64,
+        from: BrokerId,
+        response: Result<PeerResponse, ConnectionError>,
+    ) {
         let response = match response {
             Ok(PeerResponse::Backup(response)) => Ok(response),
             Ok(_) => Err("it has answered another request".to_owned()),
@@ -106,7 +111,7 @@ impl Backups {
         self.coordinator.on_response(serial, from, response);
     }
 
-    pub fn metrics(&self, cx: &Context) -> BackupMetrics {
+    pub(crate) fn metrics(&self, cx: &Context) -> BackupMetrics {
         let state = &cx.image.backups.state;
         BackupMetrics {
             lag_ms: lag_ms(cx).map_or(cx.now.elapsed_ms, i64::unsigned_abs),

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use klamm_storage::backup::{BackupName, BackupPruner, SkippedPartition};
+use klamm_storage::backup::{BackupName, BackupPruner, OriginLookup, SkippedPartition};
 use klamm_storage::tier::Bucket;
 
 use crate::context::Context;
-use klamm_storage::backup::OriginLookup;
 
 /// Old backups are deleted this many times in `klamm.storage.backup.retention.ms`, and at least this often.
 const PRUNINGS: u64 = 4;
@@ -47,7 +46,7 @@ pub(super) struct BackupRetention {
 
 impl BackupRetention {
     /// Called when a backup is finished.
-    pub fn on_finished(&mut self, cx: &Context, left_out: &[SkippedPartition]) {
+    pub(crate) fn on_finished(&mut self, cx: &Context, left_out: &[SkippedPartition]) {
         match left_out.is_empty() {
             true => {
                 // The pruning has probably failed for the same reason as the backups.
@@ -62,23 +61,23 @@ impl BackupRetention {
     }
 
     /// Called when an attempt has brought no complete backup.
-    pub fn on_stalled(&mut self, cx: &Context) {
+    pub(crate) fn on_stalled(&mut self, cx: &Context) {
         let state = &cx.image.backups.state;
         self.stalled_ms = self.stalled_ms.or((state.finished > 0).then_some(state.cut_ms));
     }
 
     /// Forgets what another coordinator may change.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         (self.complete, self.stalled_ms) = (None, None);
     }
 
     /// Whether the last complete backup is kept although the retention is over.
-    pub fn is_overdue(&self, cx: &Context) -> bool {
+    pub(crate) fn is_overdue(&self, cx: &Context) -> bool {
         self.stalled_ms.is_some_and(|cut_ms| cut_ms < since_ms(cx))
     }
 
     /// The next pruning, if one is due. It keeps the last backup that has every partition.
-    pub fn begin(&mut self, cx: &Context, bucket: &Arc<dyn Bucket>) -> Option<BackupPruner> {
+    pub(crate) fn begin(&mut self, cx: &Context, bucket: &Arc<dyn Bucket>) -> Option<BackupPruner> {
         let state = &cx.image.backups.state;
         let base = state.base(&cx.image.cluster_id)?;
         let complete = self.complete.clone().filter(|name| name.number >= state.first);
@@ -106,7 +105,7 @@ impl BackupRetention {
     }
 
     /// Ends a pruning with its horizon; `None` if it was given up.
-    pub fn end(&mut self, cx: &Context, result: Result<Option<i64>, String>) {
+    pub(crate) fn end(&mut self, cx: &Context, result: Result<Option<i64>, String>) {
         match result {
             Ok(None) => {}
             Ok(Some(horizon)) => {

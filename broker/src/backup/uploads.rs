@@ -74,7 +74,7 @@ pub(super) fn named(cx: &Context, key: LogKey, what: impl std::fmt::Display) -> 
 
 impl BackupUploads {
     /// Pins the segments of the logs. Nothing is uploaded before [`BackupUploads::advance_all`].
-    pub fn new(
+    pub(crate) fn new(
         cx: &mut Context,
         replicas: &mut Replicas,
         number: i64,
@@ -113,13 +113,13 @@ impl BackupUploads {
         uploads
     }
 
-    pub fn free_logs(&self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn free_logs(&self, cx: &mut Context, replicas: &mut Replicas) {
         for key in self.open.keys() {
             replicas.keep_log(cx, *key, false);
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let has_work = !self.queue.is_empty() && self.running < TIER_WRITES_AT_ONCE;
         has_work.then_some(self.pause_ms)
     }
@@ -128,7 +128,7 @@ impl BackupUploads {
     ///
     /// # Errors
     /// The reason why the logs cannot reach the cut.
-    pub fn advance_all(
+    pub(crate) fn advance_all(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -228,7 +228,7 @@ impl BackupUploads {
         Ok(())
     }
 
-    pub fn on_uploaded(
+    pub(crate) fn on_uploaded(
         &mut self,
         cx: &Context,
         replicas: &Replicas,
@@ -248,7 +248,7 @@ impl BackupUploads {
 
     /// Called when the bucket has lost an object of a log. The whole log is then uploaded again. If that has begun
     /// already, the attempt fails: with a store that keeps nothing, it would never end.
-    pub fn on_lost(&mut self, cx: &Context, key: LogKey, reason: &str) {
+    pub(crate) fn on_lost(&mut self, cx: &Context, key: LogKey, reason: &str) {
         self.running -= 1;
         let reason = named(cx, key, reason);
         tracing::warn!(
@@ -265,7 +265,7 @@ impl BackupUploads {
     }
 
     /// Called when the records of an upload could not be read from the disk.
-    pub fn on_unreadable(&mut self, cx: &Context, key: LogKey, reason: &str) {
+    pub(crate) fn on_unreadable(&mut self, cx: &Context, key: LogKey, reason: &str) {
         self.running -= 1;
         self.queue.push_front(key);
         self.note_unreadable(cx, key, reason);
@@ -283,7 +283,7 @@ impl BackupUploads {
         self.pause_ms = cx.now.elapsed_ms + PAUSE_MS;
     }
 
-    pub fn on_packed(
+    pub(crate) fn on_packed(
         &mut self,
         cx: &Context,
         replicas: &Replicas,

@@ -23,7 +23,7 @@ impl<K> Default for Deadlines<K> {
 
 impl<K: Ord> Deadlines<K> {
     /// Adds a deadline. A key may have several.
-    pub fn insert(&mut self, deadline_ms: u64, key: K) {
+    pub(crate) fn insert(&mut self, deadline_ms: u64, key: K) {
         self.ordered.insert((deadline_ms, key));
         self.first_ms = Some(
             self.first_ms
@@ -32,24 +32,24 @@ impl<K: Ord> Deadlines<K> {
     }
 
     /// Removes a deadline, if it is there.
-    pub fn remove(&mut self, deadline_ms: u64, key: K) {
+    pub(crate) fn remove(&mut self, deadline_ms: u64, key: K) {
         self.ordered.remove(&(deadline_ms, key));
         if self.first_ms == Some(deadline_ms) {
             self.find_first();
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ordered.len()
     }
 
     /// The earliest deadline.
-    pub fn first_ms(&self) -> Option<u64> {
+    pub(crate) fn first_ms(&self) -> Option<u64> {
         self.first_ms
     }
 
     /// The keys whose deadline has passed.
-    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &K> {
+    pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = &K> {
         let due = self
             .ordered
             .iter()
@@ -58,7 +58,7 @@ impl<K: Ord> Deadlines<K> {
     }
 
     /// Takes the first key, if its deadline has passed.
-    pub fn pop_due(&mut self, now_ms: u64) -> Option<K> {
+    pub(crate) fn pop_due(&mut self, now_ms: u64) -> Option<K> {
         if self.first_ms? > now_ms {
             return None;
         }

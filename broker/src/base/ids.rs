@@ -60,7 +60,7 @@ pub(crate) enum Account {
 }
 
 impl Account {
-    pub fn of(connection: &ConnectionInfo) -> Account {
+    pub(crate) fn of(connection: &ConnectionInfo) -> Account {
         match connection.identity.is_anonymous() {
             true => Account::Address(connection.peer.ip().to_canonical()),
             false => Account::Principal(Arc::clone(connection.identity.principal())),
@@ -165,31 +165,31 @@ pub(crate) struct ShardSet(u64);
 const _: () = assert!(SHARDS_MAX <= u64::BITS as usize);
 
 impl ShardSet {
-    pub fn of(shard: ShardId) -> ShardSet {
+    pub(crate) fn of(shard: ShardId) -> ShardSet {
         ShardSet(1 << shard.0)
     }
 
-    pub fn has(self, shard: ShardId) -> bool {
+    pub(crate) fn has(self, shard: ShardId) -> bool {
         self.0 & (1 << shard.0) != 0
     }
 
-    pub fn insert(&mut self, shard: ShardId) {
+    pub(crate) fn insert(&mut self, shard: ShardId) {
         self.0 |= 1 << shard.0;
     }
 
-    pub fn without(self, others: ShardSet) -> ShardSet {
+    pub(crate) fn without(self, others: ShardSet) -> ShardSet {
         ShardSet(self.0 & !others.0)
     }
 
-    pub fn with(self, others: ShardSet) -> ShardSet {
+    pub(crate) fn with(self, others: ShardSet) -> ShardSet {
         ShardSet(self.0 | others.0)
     }
 
-    pub fn count(self) -> usize {
+    pub(crate) fn count(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    pub fn iter(self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = ShardId> {
         let mut left = self.0;
         std::iter::from_fn(move || {
             let shard = (left != 0).then(|| ShardId(left.trailing_zeros() as u8))?;
@@ -238,10 +238,10 @@ pub struct IoQueueId(pub u32);
 
 impl IoQueueId {
     /// The I/O queue of the metadata log.
-    pub const METADATA: IoQueueId = IoQueueId(0);
+    pub(crate) const METADATA: IoQueueId = IoQueueId(0);
 
     /// The I/O queue of the log directory at `index` in `log.dirs`.
-    pub fn of_log_dir(index: usize) -> IoQueueId {
+    pub(crate) fn of_log_dir(index: usize) -> IoQueueId {
         IoQueueId(u32::try_from(index + 1).expect("nobody has four billion log directories"))
     }
 }

@@ -1,10 +1,10 @@
 //! Small types that any module may use. They know no request, partition or setting.
 
-pub mod deadlines;
-pub mod ids;
-pub mod leaf_mutex;
-pub mod limits;
-pub mod random;
-pub mod small_list;
-pub mod work_budget;
-pub mod write_pacing;
+pub(crate) mod deadlines;
+pub(crate) mod ids;
+pub(crate) mod leaf_mutex;
+pub(crate) mod limits;
+pub(crate) mod random;
+pub(crate) mod small_list;
+pub(crate) mod work_budget;
+pub(crate) mod write_pacing;

@@ -9,11 +9,11 @@ pub(crate) struct Random {
 }
 
 impl Random {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Random { state: seed }
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         klamm_protocol::split_mix(&mut self.state)
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct WorkBudget {
 impl WorkBudget {
     /// Notes the start of an event. Only a tick ends a step that has interrupted a task. Otherwise each request would
     /// have to do a step before its response is sent.
-    pub fn on_event(&mut self, now_ms: u64, is_tick: bool) {
+    pub(crate) fn on_event(&mut self, now_ms: u64, is_tick: bool) {
         if now_ms > self.began_ms && (is_tick || self.waiting == 0) {
             *self = WorkBudget {
                 began_ms: now_ms,
@@ -72,28 +72,28 @@ impl WorkBudget {
     }
 
     /// When the interrupted tasks continue.
-    pub fn next_step_ms(&self) -> Option<u64> {
+    pub(crate) fn next_step_ms(&self) -> Option<u64> {
         (self.waiting != 0).then_some(self.began_ms + 1)
     }
 
     /// How many more items a task may do in this step. If none, the next step becomes due.
-    pub fn remaining(&mut self, task: BackgroundTask) -> usize {
+    pub(crate) fn remaining(&mut self, task: BackgroundTask) -> usize {
         let left = (STEP_COST / self.sharers.max(1)).saturating_sub(self.spent[task as usize]);
         self.waiting |= u16::from(left == 0) << task as u16;
         left.div_ceil(task.cost())
     }
 
-    pub fn has_capacity(&mut self, task: BackgroundTask) -> bool {
+    pub(crate) fn has_capacity(&mut self, task: BackgroundTask) -> bool {
         self.remaining(task) > 0
     }
 
     /// Charges the items that a task has done. They may exceed its remaining budget.
-    pub fn charge(&mut self, task: BackgroundTask, items: usize) {
+    pub(crate) fn charge(&mut self, task: BackgroundTask, items: usize) {
         self.spent[task as usize] += items * task.cost();
     }
 
     /// Whether a task may do one more item. If so, that is charged.
-    pub fn take(&mut self, task: BackgroundTask) -> bool {
+    pub(crate) fn take(&mut self, task: BackgroundTask) -> bool {
         let has_capacity = self.has_capacity(task);
         self.charge(task, usize::from(has_capacity));
         has_capacity

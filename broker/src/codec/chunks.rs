@@ -66,7 +66,7 @@ pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<ChunkedRequest>) {
 
 impl ChunkedRequest {
     /// Takes the response to the latest chunk.
-    pub fn on_response(&mut self, mut outbound: Outbound) {
+    pub(crate) fn on_response(&mut self, mut outbound: Outbound) {
         let is_last = !matches!(outbound.response, Response::Part(_));
         if let Response::Part(part) = outbound.response {
             let (response, rest) = *part;
@@ -93,22 +93,22 @@ impl ChunkedRequest {
     }
 
     /// The next chunk; `None` when all have their responses.
-    pub fn next(&mut self) -> Option<Inbound> {
+    pub(crate) fn next(&mut self) -> Option<Inbound> {
         self.left.pop_front()
     }
 
     /// Whether there are more chunks.
-    pub fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         !self.left.is_empty()
     }
 
     /// Bytes of the responses so far.
-    pub fn response_bytes(&self) -> usize {
+    pub(crate) fn response_bytes(&self) -> usize {
         self.joined.elements.len() + self.carried_bytes
     }
 
     /// The whole response.
-    pub fn finish(self) -> Option<Outbound> {
+    pub(crate) fn finish(self) -> Option<Outbound> {
         self.joined.finish()
     }
 }

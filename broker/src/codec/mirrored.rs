@@ -40,7 +40,7 @@ impl MirrorCall {
     ///
     /// # Errors
     /// Bytes that are no MirrorRecords request. A damaged batch is no error of the request.
-    pub fn decode(input: &mut Decoder, version: i16) -> Result<MirrorCall, DecodeError> {
+    pub(crate) fn decode(input: &mut Decoder, version: i16) -> Result<MirrorCall, DecodeError> {
         let request = MirrorRecordsRequest::decode(input, version)?;
         let bytes = request.records.unwrap_or_default().to_bytes();
         let whole = bytes.len();

@@ -10,9 +10,9 @@
 
 pub(crate) mod chunks;
 mod dedup;
-pub mod mirrored;
+pub(crate) mod mirrored;
 pub mod nodes;
-pub mod produced;
+pub(crate) mod produced;
 
 #[cfg(test)]
 mod tests;
@@ -31,10 +31,7 @@ use crate::IoQueueId;
 use crate::base::limits::REQUEST_ELEMENTS_MAX;
 
 /// Most bytes of a response, records not counted.
-pub const RESPONSE_BYTES_MAX: usize = crate::base::limits::RESPONSE_BYTES_MAX;
-
-/// Most elements in all lists of a request together.
-pub const ELEMENTS_MAX: usize = crate::base::limits::REQUEST_ELEMENTS_MAX;
+pub(crate) const RESPONSE_BYTES_MAX: usize = crate::base::limits::RESPONSE_BYTES_MAX;
 
 /// Up to this size, a request's texts share its frame. In a longer one, a client id would keep the whole frame in
 /// memory while the request waits, and no budget counts that.
@@ -247,7 +244,7 @@ served! {
 
 /// The row of an API, if it is supported.
 #[inline]
-pub fn served(key: i16) -> Option<&'static SupportedApi> {
+pub(crate) fn served(key: i16) -> Option<&'static SupportedApi> {
     row_of(key).map(|row| &SERVED[row])
 }
 
@@ -328,7 +325,7 @@ pub struct RequestCost {
 
 impl Inbound {
     /// Whether this is a Produce. Only a Produce may be handled before earlier requests have their responses.
-    pub fn is_produce(&self) -> bool {
+    pub(crate) fn is_produce(&self) -> bool {
         self.header.api_key == PRODUCE
     }
 }
@@ -547,14 +544,14 @@ pub(crate) enum Encoded {
 }
 
 impl Encoded {
-    pub fn into_parts(self) -> Vec<Bytes> {
+    pub(crate) fn into_parts(self) -> Vec<Bytes> {
         match self {
             Encoded::Whole(bytes) => vec![bytes.into()],
             Encoded::Parts(parts) => parts,
         }
     }
 
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Encoded::Whole(bytes) => bytes.len(),
             Encoded::Parts(parts) => parts.iter().map(Bytes::len).sum(),

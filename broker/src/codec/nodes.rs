@@ -64,7 +64,7 @@ between_nodes! {
 }
 
 /// The APIs of clients that a controller's listener serves too. None of them needs a partition or a coordinator.
-pub const FOR_TOOLS: &[&str] = &[
+pub(crate) const FOR_TOOLS: &[&str] = &[
     "ApiVersions",
     "DescribeAcls",
     "CreateAcls",

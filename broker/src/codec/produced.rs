@@ -111,7 +111,7 @@ pub struct ProducePartition {
 
 impl ProducePartition {
     /// The batch, unless it was refused or still has to be converted.
-    pub fn ready(&self) -> Option<&Batch> {
+    pub(crate) fn ready(&self) -> Option<&Batch> {
         match &self.batch {
             Ok(ProducedRecords::Batch(inspected)) => Some(&inspected.batch),
             Ok(ProducedRecords::Unread(_) | ProducedRecords::Set(_)) | Err(_) => None,
@@ -119,7 +119,7 @@ impl ProducePartition {
     }
 
     /// Whether its records belong to a transaction.
-    pub fn is_transactional(&self) -> bool {
+    pub(crate) fn is_transactional(&self) -> bool {
         match &self.batch {
             Ok(ProducedRecords::Batch(ValidatedBatch { batch, .. }) | ProducedRecords::Unread(batch)) => {
                 batch.header().is_transactional()
@@ -224,7 +224,7 @@ impl ProduceCall {
     ///
     /// # Errors
     /// Bytes that are no Produce request. A batch that may not be appended is no error of the request.
-    pub fn decode(input: &mut Decoder, version: i16) -> Result<ProduceCall, DecodeError> {
+    pub(crate) fn decode(input: &mut Decoder, version: i16) -> Result<ProduceCall, DecodeError> {
         let frame_bytes = input.remaining();
         let mut inflate_bytes = INFLATED_AT_ONCE_MAX;
         let request = ProduceRequest::decode(input, version)?;

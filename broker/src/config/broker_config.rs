@@ -126,7 +126,7 @@ pub struct ReplicationConfig {
 
 impl ReplicationConfig {
     /// Whether there is a limit for what is copied from this broker.
-    pub fn limits_leader(&self) -> bool {
+    pub(crate) fn limits_leader(&self) -> bool {
         self.leader_rate < i64::MAX.unsigned_abs()
     }
 }
@@ -313,7 +313,7 @@ impl BrokerConfig {
     ///
     /// # Errors
     /// The listeners contradict each other.
-    pub fn from_values(values: Values, hostname: Option<&str>) -> Result<BrokerConfig, ListenerError> {
+    pub(crate) fn from_values(values: Values, hostname: Option<&str>) -> Result<BrokerConfig, ListenerError> {
         let listeners = listeners(&values, hostname)?;
         let cluster = ClusterConfig::from_values(&values, node_id(&values), &listeners)?;
         let security = SecurityConfig::from_values(&values, &listeners.clients, &cluster)?;
@@ -454,7 +454,7 @@ impl BrokerConfig {
 
     /// The configuration after AlterConfigs: `cluster` has the settings for all brokers, `own` those for this one.
     /// Values that are invalid or need a restart are left out; AlterConfigs refuses them.
-    pub fn with_dynamic(
+    pub(crate) fn with_dynamic(
         &self,
         cluster: &BTreeMap<String, String>,
         own: &BTreeMap<String, String>,
@@ -505,7 +505,7 @@ impl BrokerConfig {
     ///
     /// # Errors
     /// One sentence for the client, if the settings contradict each other and did not before.
-    pub fn check_own(&self, own: &BTreeMap<String, String>, changed: &[&str]) -> Result<(), String> {
+    pub(crate) fn check_own(&self, own: &BTreeMap<String, String>, changed: &[&str]) -> Result<(), String> {
         let check = |own: BTreeMap<String, String>| {
             let values = Values {
                 own,

@@ -85,7 +85,7 @@ impl ClusterConfig {
 
     /// Whether a client reaches the cluster through a tunnel to the loopback address of one broker.
     #[inline]
-    pub fn is_tunnelled(&self, client: &ConnectionInfo) -> bool {
+    pub(crate) fn is_tunnelled(&self, client: &ConnectionInfo) -> bool {
         // A pipe inside the process has no port.
         self.relay_listeners.iter().any(|name| **name == *client.listener)
             && client.local.ip().to_canonical().is_loopback()

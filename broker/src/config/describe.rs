@@ -11,7 +11,7 @@ use super::values::{Source, Values};
 
 /// A setting, its value, and the source of the value.
 #[derive(Clone, Debug)]
-pub struct DescribedConfig {
+pub(crate) struct DescribedConfig {
     /// The name of the setting, which may be that for a single listener.
     pub name: Str,
     /// The row of the table: name, type, documentation, whether it is sensitive.
@@ -28,7 +28,7 @@ pub struct DescribedConfig {
 
 /// A value of a setting or of a synonym.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Synonym {
+pub(crate) struct Synonym {
     /// The name that it was set under.
     pub name: String,
     /// The value; `None` for a sensitive one.
@@ -46,7 +46,7 @@ const FAMILIES: &[&[&str]] = &[
 ];
 
 /// The cluster-wide settings only, by name. Values set for this broker do not override them here.
-pub fn describe_all_brokers(values: &Values) -> Vec<DescribedConfig> {
+pub(crate) fn describe_all_brokers(values: &Values) -> Vec<DescribedConfig> {
     let of_all = Values {
         cluster: values.cluster.clone(),
         ..Values::default()
@@ -61,7 +61,7 @@ pub fn describe_all_brokers(values: &Values) -> Vec<DescribedConfig> {
 }
 
 /// The broker's settings by name, without those that Kafka only uses in its tests.
-pub fn describe_broker(values: &Values) -> Vec<DescribedConfig> {
+pub(crate) fn describe_broker(values: &Values) -> Vec<DescribedConfig> {
     let mut described: Vec<DescribedConfig> = table::broker_settings()
         .filter(|setting| !setting.internal && (!setting.unlisted || values.set(setting.name).is_some()))
         .map(|setting| {
@@ -106,19 +106,19 @@ fn of_listener(name: &str, values: &Values) -> Option<DescribedConfig> {
 }
 
 /// The settings of a topic whose own settings are `overrides`, by name.
-pub fn describe_topic(values: &Values, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
+pub(crate) fn describe_topic(values: &Values, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
     describe_overridden(table::TOPIC, Source::Topic, values, overrides)
 }
 
 /// The settings of a group whose own settings are `overrides`, by name.
-pub fn describe_group(values: &Values, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
+pub(crate) fn describe_group(values: &Values, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
     let mut described = describe_overridden(table::GROUP, Source::Group, values, overrides);
     described.sort_by_key(|described| described.setting.name);
     described
 }
 
 /// The settings of client metrics whose own settings are `overrides`, by name.
-pub fn describe_client_metrics(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
+pub(crate) fn describe_client_metrics(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
     // No broker setting affects them.
     let values = Values::default();
     let mut described = describe_overridden(table::CLIENT_METRICS, Source::ClientMetrics, &values, overrides);

@@ -82,11 +82,11 @@ pub(crate) const FEATURES: &[Feature] = &[
 ];
 
 impl Feature {
-    pub fn named(name: &str) -> Option<&'static Feature> {
+    pub(crate) fn named(name: &str) -> Option<&'static Feature> {
         FEATURES.iter().find(|feature| feature.name == name)
     }
 
-    pub fn level(&self, image: &MetadataImage) -> i16 {
+    pub(crate) fn level(&self, image: &MetadataImage) -> i16 {
         image.features.get(self.name).copied().unwrap_or(self.unrecorded)
     }
 }

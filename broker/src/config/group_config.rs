@@ -9,11 +9,11 @@ use super::topic_config::{check_value, is_valid_name};
 use super::values::Values;
 
 /// Kinds of groups with settings of their own, as the prefixes of those settings.
-pub const CONSUMER: &str = "consumer";
+pub(crate) const CONSUMER: &str = "consumer";
 #[allow(missing_docs, reason = "the same")]
-pub const SHARE: &str = "share";
+pub(crate) const SHARE: &str = "share";
 #[allow(missing_docs, reason = "the same")]
-pub const STREAMS: &str = "streams";
+pub(crate) const STREAMS: &str = "streams";
 
 /// Timeouts and intervals of a consumer, share or streams group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,7 +154,7 @@ impl ShareHolds {
 
 /// The dead letters of a share group (KIP-1191).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeadLetterRules {
+pub(crate) struct DeadLetterRules {
     /// Their topic.
     pub topic: String,
     /// Whether they include the contents of their records.
@@ -163,7 +163,7 @@ pub struct DeadLetterRules {
 
 impl DeadLetterRules {
     /// The rules of a group whose own settings are `overrides`; `None` if it has no dead letters.
-    pub fn resolve(overrides: &BTreeMap<String, String>) -> Option<DeadLetterRules> {
+    pub(crate) fn resolve(overrides: &BTreeMap<String, String>) -> Option<DeadLetterRules> {
         let text = |name: &str| overrides.get(name).map(|value| value.trim());
         let topic = text(DEAD_LETTER_TOPIC).filter(|topic| !topic.is_empty())?;
         Some(DeadLetterRules {

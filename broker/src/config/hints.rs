@@ -63,7 +63,7 @@ struct Synonym {
 
 impl SettingScope {
     /// Says that there is no such setting, with a hint if there is one.
-    pub fn refusal(self, name: &str) -> String {
+    pub(crate) fn refusal(self, name: &str) -> String {
         let refusal = match self {
             SettingScope::Broker => format!("there is no broker setting {name}"),
             SettingScope::Topic => format!("Unknown topic config name: {name}"),
@@ -78,7 +78,7 @@ impl SettingScope {
     }
 
     /// The setting with the same meaning as an unknown name, or else the one that it is a misspelling of.
-    pub fn meant(self, name: &str) -> Option<&'static str> {
+    pub(crate) fn meant(self, name: &str) -> Option<&'static str> {
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
@@ -103,7 +103,7 @@ impl SettingScope {
 
     /// The setting that has this name, another scope's name for the same thing, or one of them with another prefix or
     /// unit. The name is in lower case, with dots.
-    pub fn same_meaning(self, name: &str) -> Option<&'static str> {
+    pub(crate) fn same_meaning(self, name: &str) -> Option<&'static str> {
         let prefixes: &[&str] = match self {
             SettingScope::Group => &["consumer.", "share.", "streams.", "klamm.", "klamm.share."],
             SettingScope::Broker => &["log.", "klamm."],

@@ -76,7 +76,7 @@ impl Listener {
 
 /// A problem with the listeners, and the property that causes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListenerError {
+pub(crate) struct ListenerError {
     /// The property that causes it.
     pub property: &'static str,
     /// The problem, as a sentence.

@@ -31,16 +31,15 @@ pub use broker_config::{
 };
 pub use client_metrics::{ClientMetricsConfig, ClientSelector};
 pub use cluster::{ClusterConfig, ReplicaFetchConfig, Voter};
-pub use describe::{
-    DescribedConfig, Synonym, describe_all_brokers, describe_broker, describe_client_metrics, describe_group,
+pub(crate) use describe::{
+    DescribedConfig, describe_all_brokers, describe_broker, describe_client_metrics, describe_group,
     describe_topic,
 };
-pub use group_config::{
-    CONSUMER, DeadLetterRules, GroupTimes, SHARE, STREAMS, ShareHolds, ShareReset, ShareRules, StreamsRules,
-    check_group_configs,
+pub(crate) use group_config::{
+    CONSUMER, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DeadLetterRules, SHARE, STREAMS,
 };
-pub(crate) use group_config::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC};
-pub use listener::{Listener, ListenerError, SecurityProtocol};
+pub use group_config::{GroupTimes, ShareHolds, ShareReset, ShareRules, StreamsRules, check_group_configs};
+pub use listener::{Listener, SecurityProtocol};
 pub use load::{ConfigError, LoadedConfig, check_broker_config, load};
 pub(crate) use security::TokenValidation;
 pub use security::{
@@ -54,4 +53,5 @@ pub use topic_config::{
 pub(crate) use topic_config::{inherited, is_valid_name};
 pub use traces::TraceConfig;
 pub use unknown::is_about_security;
-pub use values::{Assignment, Origin, Source, Values, invalid_settings};
+pub(crate) use values::invalid_settings;
+pub use values::{Assignment, Origin, Source, Values};

@@ -76,7 +76,7 @@ pub struct QuotaBursts {
 
 impl QuotaBursts {
     /// The seconds for one kind of quota.
-    pub fn seconds(self, key: QuotaKey) -> f64 {
+    pub(crate) fn seconds(self, key: QuotaKey) -> f64 {
         match key {
             QuotaKey::Producer | QuotaKey::Consumer | QuotaKey::Request => self.traffic,
             QuotaKey::Connection => self.connections,

@@ -277,14 +277,14 @@ impl Setting {
     }
 
     /// Whether it can be set for a single listener.
-    pub fn is_scoped(&self) -> bool {
+    pub(crate) fn is_scoped(&self) -> bool {
         let of_security = ["ssl.", "sasl.", "klamm.oauthbearer."];
         of_security.iter().any(|prefix| self.name.starts_with(prefix))
             || ["connections.max.reauth.ms", "max.connection.creation.rate"].contains(&self.name)
     }
 
     /// Whether a value may be shown.
-    pub fn is_sensitive(&self) -> bool {
+    pub(crate) fn is_sensitive(&self) -> bool {
         // Kafka hides what its table does not list, except for the throttles of a reassignment.
         let is_throttle =
             self.name.ends_with(".throttled.rate") || self.name.starts_with("replica.alter.log.dirs.");
@@ -440,7 +440,7 @@ pub(super) fn parse_boolean(value: &str) -> Option<bool> {
 }
 
 /// The words of a list, trimmed and without empty ones.
-pub fn split_list(value: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn split_list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

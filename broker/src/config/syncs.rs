@@ -13,7 +13,7 @@ pub(crate) struct SyncConfig {
 }
 
 impl SyncConfig {
-    pub fn read(values: &Values) -> SyncConfig {
+    pub(crate) fn read(values: &Values) -> SyncConfig {
         SyncConfig {
             is_enabled: values.boolean("klamm.sync.enable"),
             background_rate: values.span("klamm.sync.rate"),

@@ -42,7 +42,7 @@ impl TierConfig {
     }
 
     /// How long an object stays after its last use.
-    pub fn delete_delay_ms(&self) -> u64 {
+    pub(crate) fn delete_delay_ms(&self) -> u64 {
         self.interval_ms.saturating_mul(INTERVALS_TO_DELETE)
     }
 }

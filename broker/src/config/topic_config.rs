@@ -50,7 +50,7 @@ pub enum ReplicaSet {
 
 impl ReplicaSet {
     /// Whether a broker's replica of a partition is one of them.
-    pub fn has(&self, partition: i32, broker: i32) -> bool {
+    pub(crate) fn has(&self, partition: i32, broker: i32) -> bool {
         match self {
             ReplicaSet::Nothing => false,
             ReplicaSet::All => true,
@@ -222,7 +222,7 @@ impl TopicConfig {
     }
 
     /// Whether a record may be acknowledged only when it is on the disk.
-    pub fn sync_before_acknowledging(&self) -> bool {
+    pub(crate) fn sync_before_acknowledging(&self) -> bool {
         self.flush_messages == Some(1)
     }
 }

@@ -67,7 +67,7 @@ pub enum Source {
 }
 
 /// One sentence for each setting from AlterConfigs that the table no longer allows. Its default is used.
-pub fn invalid_settings(
+pub(crate) fn invalid_settings(
     layer: &BTreeMap<String, String>,
     setting_of: impl Fn(&str) -> Option<&'static Setting>,
 ) -> Vec<String> {

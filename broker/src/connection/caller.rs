@@ -30,7 +30,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// The sender of a request, before quotas are counted.
-    pub fn new(
+    pub(crate) fn new(
         id: RequestId,
         header: RequestHeader,
         bytes: usize,
@@ -51,7 +51,7 @@ impl Caller {
 
     /// The sender, if Kafka 4.0 would refuse its version of the API `key`.
     #[inline]
-    pub fn old_sender(&self, key: i16) -> Option<Sender> {
+    pub(crate) fn old_sender(&self, key: i16) -> Option<Sender> {
         Sender::of(self.id.connection, self.client_id.as_ref(), key, self.version)
     }
 }

@@ -32,21 +32,21 @@ pub(crate) enum PartitionBytes {
 }
 
 impl PartitionBytes {
-    pub const NONE: PartitionBytes = PartitionBytes::InMemory(0);
+    pub(crate) const NONE: PartitionBytes = PartitionBytes::InMemory(0);
 
     /// The bytes that are known to be there.
-    pub fn known(self) -> usize {
+    pub(crate) fn known(self) -> usize {
         match self {
             Self::InMemory(bytes) | Self::Oversized(bytes) | Self::FromFile(bytes) => bytes,
             Self::InFile { .. } => 0,
         }
     }
 
-    pub fn is_in_file(self) -> bool {
+    pub(crate) fn is_in_file(self) -> bool {
         matches!(self, Self::InFile { .. })
     }
 
-    pub fn of_file(read: &FileRead) -> PartitionBytes {
+    pub(crate) fn of_file(read: &FileRead) -> PartitionBytes {
         Self::FromFile(read.as_ref().map_or(0, |batches| batches.records.len()))
     }
 }
@@ -61,7 +61,7 @@ pub(crate) struct FetchBudget {
 
 impl FetchBudget {
     /// Cuts the next partition's bytes in memory to its share. Returns the bytes that the partition gets.
-    pub fn allot(&mut self, bytes: &mut PartitionBytes) -> usize {
+    pub(crate) fn allot(&mut self, bytes: &mut PartitionBytes) -> usize {
         use PartitionBytes::{FromFile, InFile, InMemory, Oversized};
         *bytes = match *bytes {
             InMemory(all) | Oversized(all) if self.at_least_one => InMemory(all),
@@ -73,7 +73,7 @@ impl FetchBudget {
         bytes.known()
     }
 
-    pub fn charge(&mut self, bytes: usize) {
+    pub(crate) fn charge(&mut self, bytes: usize) {
         self.left_bytes = self.left_bytes.saturating_sub(bytes);
         self.at_least_one &= bytes == 0;
     }
@@ -89,7 +89,7 @@ pub(crate) struct FileBudget {
 
 impl FileBudget {
     /// `partitions` are those of the whole Fetch, in order. The job has a read for each that is in a file.
-    pub fn new(budget: FetchBudget, partitions: Vec<PartitionBytes>) -> FileBudget {
+    pub(crate) fn new(budget: FetchBudget, partitions: Vec<PartitionBytes>) -> FileBudget {
         FileBudget {
             budget,
             partitions: partitions.into_iter(),
@@ -99,13 +99,13 @@ impl FileBudget {
     }
 
     /// Whether the remaining files are left to the next request.
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         !self.budget.at_least_one
             && (self.budget.left_bytes == 0 || self.misses >= MISSES_MAX || self.files >= FILES_MAX)
     }
 
     /// Runs the next read within the budget.
-    pub fn read(&mut self, job: ReadJob) -> Result<FetchedBatches, klamm_storage::ReadError> {
+    pub(crate) fn read(&mut self, job: ReadJob) -> Result<FetchedBatches, klamm_storage::ReadError> {
         for mut bytes in self.partitions.by_ref().take_while(|bytes| !bytes.is_in_file()) {
             self.budget.allot(&mut bytes);
         }

@@ -80,7 +80,7 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    pub fn new(max_idle: Option<Duration>) -> Timeouts {
+    pub(crate) fn new(max_idle: Option<Duration>) -> Timeouts {
         Timeouts {
             max_idle,
             ..Timeouts::default()
@@ -88,22 +88,22 @@ impl Timeouts {
     }
 
     /// Whole frames have arrived. Each frame has its own time.
-    pub fn on_frames(&mut self, now: Duration) {
+    pub(crate) fn on_frames(&mut self, now: Duration) {
         (self.last_activity, self.frame_progress, self.pace) = (now, now, None);
     }
 
     /// Part of a frame has arrived, the broker cannot take it yet, or the connection begins to end.
-    pub fn restart_frame(&mut self, now: Duration) {
+    pub(crate) fn restart_frame(&mut self, now: Duration) {
         self.frame_progress = now;
     }
 
     /// A response is ready, and no earlier one waits.
-    pub fn on_first_response(&mut self, now: Duration) {
+    pub(crate) fn on_first_response(&mut self, now: Duration) {
         self.response_progress = now;
     }
 
     /// The client has read part of its responses.
-    pub fn on_sent(&mut self, now: Duration) {
+    pub(crate) fn on_sent(&mut self, now: Duration) {
         (self.response_progress, self.last_activity) = (now, now);
     }
 
@@ -123,14 +123,19 @@ impl Timeouts {
     }
 
     /// The timeout that has passed, if one has.
-    pub fn passed(&self, standing: &FlowState, order: &Connection, now: Duration) -> Option<Timeout> {
+    pub(crate) fn passed(&self, standing: &FlowState, order: &Connection, now: Duration) -> Option<Timeout> {
         let mut running = self.running(standing, order);
         running.find(|(_, end)| *end <= now).map(|(timeout, _)| timeout)
     }
 
     /// When the timeouts have to be checked again, unless something happens.
     #[inline]
-    pub fn deadline(&self, standing: &FlowState, order: &Connection, now: Duration) -> Option<Duration> {
+    pub(crate) fn deadline(
+        &self,
+        standing: &FlowState,
+        order: &Connection,
+        now: Duration,
+    ) -> Option<Duration> {
         // Other connections may begin to wait for the memory that a frame holds.
         let look = if self.pace.is_some() {
             LARGE_GRACE / 4
@@ -143,7 +148,7 @@ impl Timeouts {
 
     /// Whether a frame arrives too slowly. `delaying` has its bytes so far if other connections wait for its memory,
     /// and the broker for the client.
-    pub fn is_too_slow(&mut self, delaying: Option<usize>, now: Duration) -> bool {
+    pub(crate) fn is_too_slow(&mut self, delaying: Option<usize>, now: Duration) -> bool {
         let Some(arrived) = delaying else {
             self.pace = None;
             return false;

@@ -5,7 +5,7 @@
 mod caller;
 pub(crate) mod fetch_budget;
 mod flow;
-pub mod old_clients;
+pub(crate) mod old_clients;
 mod order;
 pub(crate) mod pipeline;
 pub(crate) mod split;
@@ -13,9 +13,6 @@ pub(crate) mod split;
 pub(crate) use caller::Caller;
 pub use flow::FlowState;
 pub(crate) use flow::{Timeout, Timeouts};
-pub(crate) use order::is_fetch;
-pub use order::{Connection, is_produce};
+pub use order::Connection;
+pub(crate) use order::{is_fetch, is_produce};
 pub use split::{Metadata, PartReply, ShardMessage, Splitter, SplitterStep};
-
-/// Most requests of one connection without a sent response.
-pub const WAITING_MAX: usize = crate::base::limits::IN_FLIGHT_MAX;

@@ -82,7 +82,7 @@ impl Conversion {
 
 /// Name and version of a client's library, shortened; empty if the client did not send them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientSoftware {
+pub(crate) struct ClientSoftware {
     /// Its name.
     pub name: Str,
     /// Its version.
@@ -91,7 +91,7 @@ pub struct ClientSoftware {
 
 /// One client's use of one API version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ApiUse {
+pub(crate) struct ApiUse {
     /// The client id, shortened; empty where there is none.
     pub client: Str,
     /// The client's library.
@@ -104,7 +104,7 @@ pub struct ApiUse {
 
 /// How often a use was seen, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ApiUsage {
+pub(crate) struct ApiUsage {
     /// Requests.
     pub requests: u64,
     /// When the first came, in milliseconds since 1970.
@@ -126,7 +126,12 @@ pub(crate) struct Sender {
 
 impl Sender {
     /// `None` if Kafka 4.0 serves this version.
-    pub fn of(connection: ConnectionId, client_id: Option<&Str>, key: i16, version: i16) -> Option<Sender> {
+    pub(crate) fn of(
+        connection: ConnectionId,
+        client_id: Option<&Str>,
+        key: i16,
+        version: i16,
+    ) -> Option<Sender> {
         is_old(key, version).then(|| Sender {
             connection,
             client_id: client_id.cloned(),
@@ -145,7 +150,7 @@ pub(crate) struct CountedRequest {
 
 /// What is known about clients older than Kafka 4.0.
 #[derive(Debug, Default)]
-pub struct OldClients {
+pub(crate) struct OldClients {
     uses: BTreeMap<Arc<ApiUse>, ApiUsage>,
     /// Requests of uses that are no longer counted separately.
     rest: u64,
@@ -302,12 +307,12 @@ impl OldClients {
     }
 
     /// Every use that is remembered.
-    pub fn uses(&self) -> impl Iterator<Item = (&ApiUse, &ApiUsage)> {
+    pub(crate) fn uses(&self) -> impl Iterator<Item = (&ApiUse, &ApiUsage)> {
         self.uses.iter().map(|(used, usage)| (&**used, usage))
     }
 
     /// Old requests since the start.
-    pub fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.uses.values().map(|usage| usage.requests).sum::<u64>() + self.rest
     }
 }

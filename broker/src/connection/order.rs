@@ -20,7 +20,7 @@ const PRODUCE: [u8; 2] = [0, 0];
 const FETCH: [u8; 2] = [0, 1];
 
 /// Whether a frame (without its length) is a Produce.
-pub fn is_produce(frame: &[u8]) -> bool {
+pub(crate) fn is_produce(frame: &[u8]) -> bool {
     frame.starts_with(&PRODUCE)
 }
 
@@ -69,7 +69,7 @@ impl Connection {
 
     /// Bytes of requests that have not begun.
     #[inline]
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         let frames = self
             .requests
             .range(self.begun..)
@@ -81,19 +81,19 @@ impl Connection {
     }
 
     /// Whether a request other than a Produce has begun: all later requests wait for its response.
-    pub fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.requests
             .range(..self.begun)
             .any(|request| !request.is_produce)
     }
 
     /// Whether a request has begun and its response has not left.
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.begun > 0
     }
 
     /// Whether the next request that has not begun is a Produce.
-    pub fn next_is_produce(&self) -> bool {
+    pub(crate) fn next_is_produce(&self) -> bool {
         self.requests
             .get(self.begun)
             .is_some_and(|request| request.is_produce)
@@ -210,12 +210,12 @@ impl Connection {
     }
 
     /// Bytes of the unfinished response to a long request.
-    pub fn unfinished_response_bytes(&self) -> usize {
+    pub(crate) fn unfinished_response_bytes(&self) -> usize {
         self.chunks().map_or(0, ChunkedRequest::response_bytes)
     }
 
     /// Whether further chunks of a request have to go to the state machine.
-    pub fn has_chunks(&self, sequence: u64) -> bool {
+    pub(crate) fn has_chunks(&self, sequence: u64) -> bool {
         let request = self.place(sequence).map(|place| &self.requests[place]);
         matches!(request, Some(PendingRequest { state: State::Begun(Some(chunks)), .. }) if chunks.has_more())
     }

@@ -101,13 +101,13 @@ struct QueuedFetch {
 
 impl FetchPipeline {
     /// Whether a Fetch may begin before the earlier ones have their responses.
-    pub fn accepts_fetch(&self) -> bool {
+    pub(crate) fn accepts_fetch(&self) -> bool {
         !self.has_ended && self.queue.iter().map(|fetch| fetch.kept_bytes).sum::<usize>() < KEPT_BYTES_MAX
     }
 
     /// Queues a Fetch, and returns its acknowledgement. That has `max_wait_ms` 0 if the shards have to end the wait of
     /// an earlier Fetch.
-    pub fn push(&mut self, sequence: u64, mut inbound: Inbound, has_earlier: bool) -> Inbound {
+    pub(crate) fn push(&mut self, sequence: u64, mut inbound: Inbound, has_earlier: bool) -> Inbound {
         let Request::Fetch(request) = &mut inbound.request else {
             unreachable!("only a Fetch joins a pipeline")
         };
@@ -158,7 +158,7 @@ impl FetchPipeline {
 
     /// Takes the Fetch with this sequence, which is the connection's oldest request. `None` if it was taken before, or
     /// has to wait for the window. An urgent one does not wait, and then has `max_bytes` 0.
-    pub fn pop(&mut self, sequence: u64) -> Option<Inbound> {
+    pub(crate) fn pop(&mut self, sequence: u64) -> Option<Inbound> {
         let is_urgent = Some(sequence) <= self.urgent_to;
         let is_due =
             |fetch: &mut QueuedFetch| fetch.sequence == sequence && (is_urgent || self.window_bytes > 0);
@@ -176,13 +176,13 @@ impl FetchPipeline {
         Some(inbound)
     }
 
-    pub fn on_response(&mut self, response: &FetchResponse) {
+    pub(crate) fn on_response(&mut self, response: &FetchResponse) {
         let bytes = i64::try_from(record_bytes(response)).unwrap_or(i64::MAX);
         self.window_bytes = self.window_bytes.saturating_sub(bytes);
     }
 
     /// Empties the queue, and returns the sequences.
-    pub fn drain(&mut self) -> Vec<u64> {
+    pub(crate) fn drain(&mut self) -> Vec<u64> {
         self.queue.drain(..).map(|fetch| fetch.sequence).collect()
     }
 }

@@ -29,7 +29,7 @@ struct AttachedDriver<'a> {
 }
 
 impl AttachedShards {
-    pub fn new(shards: Vec<Shard>) -> AttachedShards {
+    pub(crate) fn new(shards: Vec<Shard>) -> AttachedShards {
         AttachedShards {
             shards,
             splitters: BTreeMap::new(),
@@ -37,14 +37,14 @@ impl AttachedShards {
         }
     }
 
-    pub fn next_deadline_ms(&self, control_plane: &ControlPlane) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self, control_plane: &ControlPlane) -> Option<u64> {
         let shards = self.shards.iter().zip(control_plane.replicas.shards().shards());
         shards
             .filter_map(|(shard, replicas)| shard.next_deadline_with(replicas))
             .min()
     }
 
-    pub fn handle(
+    pub(crate) fn handle(
         &mut self,
         control_plane: &mut ControlPlane,
         now: Now,

@@ -40,7 +40,7 @@ pub(super) struct FirstUsers {
 impl FirstUsers {
     /// Asks the active controller for the missing users, if that is due. The controller changes no user that it
     /// knows, so a late or repeated request does no harm.
-    pub fn make(&mut self, cx: &mut Context, controller: Option<BrokerId>) {
+    pub(crate) fn make(&mut self, cx: &mut Context, controller: Option<BrokerId>) {
         if self.are_made {
             return;
         }

@@ -57,17 +57,17 @@ struct AwaitedMetadata {
 type FailingOver = BTreeMap<BrokerId, u64>;
 
 impl HeldRequests {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.poll_ms
     }
 
     /// Has the requests checked within this event.
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.poll_ms = self.poll_ms.map(|_| 0);
     }
 
     /// Ends the waits for a topic that the controller has refused to create.
-    pub fn on_topic_refused(&mut self, name: &Str) {
+    pub(crate) fn on_topic_refused(&mut self, name: &Str) {
         for awaited in self.awaited.values_mut() {
             awaited.topics.retain(|topic| topic != name);
         }
@@ -75,7 +75,7 @@ impl HeldRequests {
     }
 
     /// Ends all waits, as the broker stops.
-    pub fn end_waits(&mut self) {
+    pub(crate) fn end_waits(&mut self) {
         for awaited in self.awaited.values_mut() {
             awaited.deadline_ms = 0;
         }

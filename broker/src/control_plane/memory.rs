@@ -30,7 +30,7 @@ pub(super) struct NodeMemory {
 }
 
 impl NodeMemory {
-    pub fn new(ledger: MemoryLedger) -> NodeMemory {
+    pub(crate) fn new(ledger: MemoryLedger) -> NodeMemory {
         NodeMemory {
             partitions: ledger.meter_of(MemoryShare::Partitions).new_charge(0),
             ledger,

@@ -208,7 +208,7 @@ pub struct TopicMetrics {
 
 /// The metrics that follow from the metadata alone.
 #[derive(Default)]
-pub struct PlacementMetrics {
+pub(crate) struct PlacementMetrics {
     /// The metadata that was counted.
     image: Weak<MetadataImage>,
     topics: Vec<(TopicId, TopicMetrics)>,
@@ -410,14 +410,14 @@ pub struct LagDetails {
 }
 
 /// A timestamp that has to be read from the disk.
-pub struct TimestampLookup {
+pub(crate) struct TimestampLookup {
     of: (LogKey, i64),
     job: WriteTimeJob,
 }
 
 impl TimestampLookup {
     /// Reads it, which may block. `None` if there is none or it cannot be read.
-    pub fn read(self) -> Option<((LogKey, i64), i64)> {
+    pub(crate) fn read(self) -> Option<((LogKey, i64), i64)> {
         let written_ms = self.job.run().ok().flatten()?;
         Some((self.of, written_ms))
     }
@@ -461,7 +461,7 @@ impl MetricsSnapshot {
 
     /// Completes the topics with what the metadata says about them. `kept` is counted again only if the metadata has
     /// changed since the previous snapshot.
-    pub fn add_placement(&mut self, kept: &mut PlacementMetrics) {
+    pub(crate) fn add_placement(&mut self, kept: &mut PlacementMetrics) {
         let (Some(image), Some(broker)) = (&self.image, self.broker) else {
             return;
         };
@@ -490,7 +490,7 @@ impl MetricsSnapshot {
     }
 
     /// Takes the timestamps that have to be read from the disk. Pass the results to [`MetricsSnapshot::learn`].
-    pub fn take_unread(&mut self) -> Vec<TimestampLookup> {
+    pub(crate) fn take_unread(&mut self) -> Vec<TimestampLookup> {
         std::mem::take(&mut self.unread)
     }
 
@@ -695,7 +695,7 @@ impl MetricsSnapshot {
     }
 
     /// Takes the timestamps, for the next snapshot.
-    pub fn take_times(&mut self) -> RecordTimestamps {
+    pub(crate) fn take_times(&mut self) -> RecordTimestamps {
         std::mem::take(&mut self.times)
     }
 }

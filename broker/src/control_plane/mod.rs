@@ -25,7 +25,7 @@ mod registration;
 mod requests;
 mod results;
 mod shard;
-pub mod startup;
+pub(crate) mod startup;
 mod state_machines;
 mod ticks;
 pub(crate) mod workarounds;
@@ -247,7 +247,8 @@ impl ControlPlane {
     }
 
     /// Clients from before Kafka 4.0, and what converting their records costs.
-    pub fn old_clients(&self) -> &OldClients {
+    #[cfg(test)]
+    pub(crate) fn old_clients(&self) -> &OldClients {
         &self.old_clients
     }
 

@@ -55,7 +55,7 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub fn new(incarnation: Uuid) -> Registration {
+    pub(crate) fn new(incarnation: Uuid) -> Registration {
         Registration {
             has_bucket: false,
             incarnation,
@@ -72,7 +72,7 @@ impl Registration {
     }
 
     /// Sends what is due: registrations until one succeeds, then heartbeats.
-    pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         if !cx.config.cluster.is_broker {
             return;
         }
@@ -135,12 +135,12 @@ impl Registration {
     }
 
     /// When the next heartbeat is due, provided that the previous one has its response by then.
-    pub fn next_heartbeat_ms(&self) -> u64 {
+    pub(crate) fn next_heartbeat_ms(&self) -> u64 {
         self.next_heartbeat_ms
     }
 
     /// Makes the next heartbeat due at once.
-    pub fn heartbeat_now(&mut self) {
+    pub(crate) fn heartbeat_now(&mut self) {
         self.next_heartbeat_ms = 0;
     }
 
@@ -185,7 +185,7 @@ impl Registration {
     }
 
     /// Handles the controller's response to a registration. Returns the broker epoch if it succeeded.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         cx: &mut Context,
         response: Result<ControllerResponse, ErrorCode>,
@@ -215,7 +215,7 @@ impl Registration {
     }
 
     /// Handles the controller's response to a heartbeat. Returns whether this broker may stop.
-    pub fn on_heartbeat(
+    pub(crate) fn on_heartbeat(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,

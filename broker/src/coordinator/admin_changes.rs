@@ -41,7 +41,7 @@ pub(super) struct AdminChanges {
 
 impl AdminChanges {
     /// Remembers a request if it deletes groups or offsets, resets offsets, or announces a batch.
-    pub fn note(&mut self, cx: &Context, groups: &GroupHost, caller: &Caller, request: &GroupRequest) {
+    pub(crate) fn note(&mut self, cx: &Context, groups: &GroupHost, caller: &Caller, request: &GroupRequest) {
         let resets = || caller.client_id.as_deref().is_some_and(is_admin_client);
         let group_ids = match request {
             _ if !cx.config.syncs.is_enabled => return,
@@ -65,7 +65,7 @@ impl AdminChanges {
 
     /// Returns the response if it can be sent now. Otherwise it starts syncs of the coordinator's logs and keeps the
     /// response, and [`Waiter::AdminChange`] is settled after them.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -102,7 +102,7 @@ impl AdminChanges {
     }
 
     /// Takes the response that `admit` has kept, once its syncs have ended.
-    pub fn take(&mut self, id: RequestId) -> Option<GroupResponse> {
+    pub(crate) fn take(&mut self, id: RequestId) -> Option<GroupResponse> {
         self.held.remove(&id)
     }
 }

@@ -111,7 +111,7 @@ struct WaitingFetch {
 
 impl EpochEndLookups {
     /// Passes an OffsetFetch to the coordinator, once its offsets are checked against the ends of their leader epochs.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -134,12 +134,12 @@ impl EpochEndLookups {
         self.check_offsets(cx, replicas, groups, fetch);
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         (!self.waiting.is_empty()).then_some(self.retry_ms)
     }
 
     /// Checks all waiting requests again, if that is due.
-    pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut GroupHost) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut GroupHost) {
         if self.retry_ms <= cx.now.elapsed_ms {
             // Each check visits all offsets of its request, so many requests are checked less often.
             self.retry_ms = cx.now.elapsed_ms + RETRY_MS + self.waiting.len() as u64;
@@ -246,7 +246,7 @@ impl EpochEndLookups {
 
     /// Caches the ends of epochs from a leader's response. After a failure or a retriable error, the next check asks
     /// again.
-    pub fn on_response(&mut self, leader: BrokerId, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_response(&mut self, leader: BrokerId, response: Result<PeerResponse, ConnectionError>) {
         let requested = self.in_flight.remove(&leader).unwrap_or_default();
         let Ok(PeerResponse::Fetch(response)) = response else {
             return;

@@ -17,12 +17,12 @@ struct PartialResponse<R, P> {
 }
 
 impl<R, P: Clone> PartialResponses<R, P> {
-    pub fn new() -> PartialResponses<R, P> {
+    pub(crate) fn new() -> PartialResponses<R, P> {
         PartialResponses(BTreeMap::new())
     }
 
     /// Registers a response that waits for `missing` parts. If `missing` is 0, returns the response at once.
-    pub fn begin(&mut self, id: RequestId, response: R, missing: usize) -> Option<R> {
+    pub(crate) fn begin(&mut self, id: RequestId, response: R, missing: usize) -> Option<R> {
         if missing == 0 {
             return Some(response);
         }
@@ -39,12 +39,12 @@ impl<R, P: Clone> PartialResponses<R, P> {
     }
 
     /// A response that still waits for parts.
-    pub fn waiting(&mut self, id: RequestId) -> Option<&mut R> {
+    pub(crate) fn waiting(&mut self, id: RequestId) -> Option<&mut R> {
         self.0.get_mut(&id).map(|gather| &mut gather.response)
     }
 
     /// Adds a part. After the last one, returns the response and all parts, in the order of the request.
-    pub fn add_part(
+    pub(crate) fn add_part(
         &mut self,
         id: RequestId,
         slot: usize,

@@ -17,7 +17,7 @@ pub(super) struct GroupWrites {
 impl GroupWrites {
     /// Remembers the sender of a request that may make a group rewrite large records. Other requests are not throttled:
     /// they write one record for each offset or group that they commit or delete.
-    pub fn note(&mut self, caller: &Caller, request: &GroupRequest) {
+    pub(crate) fn note(&mut self, caller: &Caller, request: &GroupRequest) {
         let may_rewrite = matches!(
             request,
             GroupRequest::JoinGroup(_)
@@ -33,7 +33,7 @@ impl GroupWrites {
     }
 
     /// Charges the bytes that the groups have appended to the sender that `note` remembered, if there is one.
-    pub fn charge(&mut self, cx: &mut Context, written: usize) {
+    pub(crate) fn charge(&mut self, cx: &mut Context, written: usize) {
         if let Some(caller) = self.cause.take() {
             cx.charge_write(&caller, written, GROUP_WRITES_TIMES_SENT);
         }

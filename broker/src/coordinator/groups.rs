@@ -35,7 +35,7 @@ impl HostedCoordinator for GroupCoordinator {
 pub(super) type GroupHost = CoordinatorHost<GroupCoordinator>;
 
 impl GroupHost {
-    pub fn from_config(config: &BrokerConfig, memory: &MemoryLedger, seed: u64) -> GroupHost {
+    pub(crate) fn from_config(config: &BrokerConfig, memory: &MemoryLedger, seed: u64) -> GroupHost {
         CoordinatorHost::new(
             CONSUMER_OFFSETS,
             GroupCoordinator::for_broker(config, memory, seed),
@@ -44,7 +44,13 @@ impl GroupHost {
 
     /// Passes a request to the coordinator. The response comes as
     /// [`Notification::Response`](crate::context::Notification::Response).
-    pub fn submit(&mut self, cx: &Context, replicas: &Replicas, caller: &Caller, request: GroupRequest) {
+    pub(crate) fn submit(
+        &mut self,
+        cx: &Context,
+        replicas: &Replicas,
+        caller: &Caller,
+        request: GroupRequest,
+    ) {
         let from = group::GroupCaller {
             id: caller.id,
             version: caller.version,
@@ -57,7 +63,7 @@ impl GroupHost {
 
     /// Makes the response to an OffsetFetch wait for a write in each coordinator partition that another broker may have
     /// taken over. A consumer that got stale offsets would process records again.
-    pub fn confirm_offsets(
+    pub(crate) fn confirm_offsets(
         &mut self,
         cx: &Context,
         replicas: &Replicas,
@@ -76,7 +82,7 @@ impl GroupHost {
 
     /// Stops waiting for proofs of leadership that cannot be committed after an ISR change. Such a proof would block
     /// all responses of its coordinator partition.
-    pub fn waive_proofs(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
+    pub(crate) fn waive_proofs(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
         if !self
             .log_key(0)
             .is_some_and(|key| delta.topics.contains_key(&key.topic_id))

@@ -47,7 +47,7 @@ impl Coordinators {
 
     /// Handles a coordinator's response about a transaction that may hang. If the check shows that it does, this writes
     /// its marker.
-    pub fn on_transaction_outcomes(
+    pub(crate) fn on_transaction_outcomes(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,

@@ -61,7 +61,7 @@ pub(super) type AnyHost = CoordinatorHost<dyn HostedCoordinator>;
 
 impl<C: HostedCoordinator + 'static> CoordinatorHost<C> {
     /// Creates the host of a coordinator whose internal topic is `name`.
-    pub fn new(name: &'static str, coordinator: C) -> CoordinatorHost<C> {
+    pub(crate) fn new(name: &'static str, coordinator: C) -> CoordinatorHost<C> {
         CoordinatorHost {
             name,
             topic: None,
@@ -73,42 +73,42 @@ impl<C: HostedCoordinator + 'static> CoordinatorHost<C> {
         }
     }
 
-    pub fn as_any(&mut self) -> &mut AnyHost {
+    pub(crate) fn as_any(&mut self) -> &mut AnyHost {
         self
     }
 }
 
 impl<C: HostedCoordinator + ?Sized> CoordinatorHost<C> {
     /// Returns the coordinator for mutation, and marks it as needing a poll.
-    pub fn coordinator_mut(&mut self) -> &mut C {
+    pub(crate) fn coordinator_mut(&mut self) -> &mut C {
         self.needs_poll = true;
         &mut self.coordinator
     }
 
-    pub fn coordinator(&self) -> &C {
+    pub(crate) fn coordinator(&self) -> &C {
         &self.coordinator
     }
 
     /// The coordinator, if it may have new output.
-    pub fn take_if_changed(&mut self) -> Option<&mut C> {
+    pub(crate) fn take_if_changed(&mut self) -> Option<&mut C> {
         std::mem::take(&mut self.needs_poll).then_some(&mut self.coordinator)
     }
 
-    pub fn needs_poll(&self) -> bool {
+    pub(crate) fn needs_poll(&self) -> bool {
         self.needs_poll
     }
 
-    pub fn partition_count(&self) -> i32 {
+    pub(crate) fn partition_count(&self) -> i32 {
         self.coordinator.partitions().partition_count()
     }
 
     /// The key of a partition's log, if the internal topic exists.
-    pub fn log_key(&self, partition: i32) -> Option<LogKey> {
+    pub(crate) fn log_key(&self, partition: i32) -> Option<LogKey> {
         self.topic.map(|topic_id| LogKey { topic_id, partition })
     }
 
     /// Whether `key` is a partition of the coordinator's internal topic.
-    pub fn owns(&self, key: LogKey) -> bool {
+    pub(crate) fn owns(&self, key: LogKey) -> bool {
         self.topic == Some(key.topic_id)
     }
 }
@@ -118,14 +118,14 @@ impl AnyHost {
         self.coordinator_mut().partitions_mut()
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
             self.coordinator.partitions().next_deadline_ms(),
             self.paused.values().copied().min(),
         ])
     }
 
-    pub fn tick(&mut self, cx: &mut Context, replicas: &Replicas) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &Replicas) {
         let due = self
             .paused
             .iter()
@@ -145,7 +145,7 @@ impl AnyHost {
     // ---- the topic
 
     /// Drops a coordinator partition without reloading it. Clients have to find another coordinator.
-    pub fn unload(&mut self, partition: i32) {
+    pub(crate) fn unload(&mut self, partition: i32) {
         self.paused.remove(&partition);
         self.unwritten.remove(&partition);
         self.partitions().unload(partition);
@@ -159,13 +159,13 @@ impl AnyHost {
     }
 
     /// Drops all coordinator partitions for good, because the broker is shutting down.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.is_stopped = true;
         self.reset(self.partition_count());
     }
 
     /// Handles deleted topics. If the internal topic is among them, drops all of the coordinator's state.
-    pub fn on_topics_deleted(&mut self, names: &BTreeSet<Str>) {
+    pub(crate) fn on_topics_deleted(&mut self, names: &BTreeSet<Str>) {
         if names.contains(self.name) {
             self.reset(self.partition_count());
             self.topic = None;
@@ -174,7 +174,7 @@ impl AnyHost {
 
     /// Handles a topic that was created or changed. If the internal topic has an unexpected partition count, ids hash
     /// to other partitions, so everything is loaded again.
-    pub fn on_topic_exists(&mut self, cx: &mut Context, replicas: &Replicas, topic: &Topic) {
+    pub(crate) fn on_topic_exists(&mut self, cx: &mut Context, replicas: &Replicas, topic: &Topic) {
         if *topic.name != *self.name {
             return;
         }
@@ -191,7 +191,7 @@ impl AnyHost {
     }
 
     /// The topic's partitions in a log directory.
-    pub fn partitions_in_dir(&self, replicas: &Replicas, io_queue: IoQueueId) -> Vec<LogKey> {
+    pub(crate) fn partitions_in_dir(&self, replicas: &Replicas, io_queue: IoQueueId) -> Vec<LogKey> {
         let keys = (0..self.partition_count()).map_while(|partition| self.log_key(partition));
         let in_dir = |key: &LogKey| {
             replicas
@@ -204,7 +204,7 @@ impl AnyHost {
     // ---- appending
 
     /// Appends the coordinator's batches, and reports the results to it.
-    pub fn append(&mut self, cx: &mut Context, replicas: &mut Replicas, batches: BatchesToAppend) {
+    pub(crate) fn append(&mut self, cx: &mut Context, replicas: &mut Replicas, batches: BatchesToAppend) {
         for (partition, batch) in batches {
             let Some(key) = self
                 .log_key(partition)
@@ -244,7 +244,7 @@ impl AnyHost {
     }
 
     /// Deletes the records before `offset`, which are obsolete.
-    pub fn prune(&mut self, cx: &mut Context, replicas: &mut Replicas, partition: i32, offset: i64) {
+    pub(crate) fn prune(&mut self, cx: &mut Context, replicas: &mut Replicas, partition: i32, offset: i64) {
         if let Some(key) = self.log_key(partition)
             && let Err(code) = replicas.delete_records(cx, key, offset)
         {
@@ -260,7 +260,7 @@ impl AnyHost {
     // ---- loading
 
     /// Drops a coordinator partition whose state differs from its log, and loads it again if possible.
-    pub fn reload(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
+    pub(crate) fn reload(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
         self.unload(key.partition);
         if replicas.leader(&key).is_ok() {
             self.load(cx, replicas, key);
@@ -272,7 +272,7 @@ impl AnyHost {
     /// Until then, the partition counts as loading, because FindCoordinator already returns this broker. With
     /// NOT_COORDINATOR, clients would look for another coordinator, and some of them (librdkafka) would report an error
     /// to the application.
-    pub fn load(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
+    pub(crate) fn load(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
         self.paused.remove(&key.partition);
         self.unwritten.remove(&key.partition);
         match replicas.get(&key).filter(|_| !self.is_stopped) {
@@ -295,7 +295,13 @@ impl AnyHost {
     }
 
     /// Handles an advance of a partition's high watermark.
-    pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
+    pub(crate) fn on_committed(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        key: LogKey,
+        high_watermark: i64,
+    ) {
         match self.unwritten.contains(&key.partition) {
             true => self.load(cx, replicas, key),
             false => self.partitions().committed(key.partition, high_watermark),
@@ -333,7 +339,7 @@ impl AnyHost {
     }
 
     /// Handles the records that a job has read for a load.
-    pub fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,

@@ -103,7 +103,7 @@ pub(super) struct LogEndLookups {
 
 impl LogEndLookups {
     /// Returns the request if the coordinator can take it now. Otherwise [`LogEndLookups::take_ready`] does later.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -173,7 +173,7 @@ impl LogEndLookups {
     }
 
     /// Keeps the log ends from a leader's response. A failed lookup is not repeated.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         cx: &mut Context,
         leader: BrokerId,
@@ -203,7 +203,7 @@ impl LogEndLookups {
     }
 
     /// The commits whose lookups have ended, or that have waited long enough.
-    pub fn take_ready(&mut self, now_ms: u64) -> Vec<WaitingCommit> {
+    pub(crate) fn take_ready(&mut self, now_ms: u64) -> Vec<WaitingCommit> {
         let is_ready =
             |commit: &WaitingCommit| commit.deadline_ms <= now_ms || self.have_ended(&commit.lookups);
         let readiness: Vec<bool> = self.waiting.iter().map(is_ready).collect();
@@ -213,7 +213,7 @@ impl LogEndLookups {
             .collect()
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.waiting.first().map(|commit| commit.deadline_ms)
     }
 }

@@ -118,12 +118,12 @@ enum MarkerCause {
 }
 
 impl MarkerDeliveries {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.retries.first_ms()
     }
 
     /// Takes the decisions that have reached every partition.
-    pub fn take_finished(&mut self) -> Vec<TransactionMarkers> {
+    pub(crate) fn take_finished(&mut self) -> Vec<TransactionMarkers> {
         std::mem::take(&mut self.finished)
     }
 
@@ -133,7 +133,7 @@ impl MarkerDeliveries {
     }
 
     /// Delivers a decision of the transaction coordinator.
-    pub fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -197,7 +197,7 @@ impl MarkerDeliveries {
     }
 
     /// Sends the markers for other leaders that may leave.
-    pub fn send_remote(&mut self, cx: &mut Context) {
+    pub(crate) fn send_remote(&mut self, cx: &mut Context) {
         while let Some(connection) = self.remote.next_ready() {
             // The response names only producer ids, so a request has one decision of each producer.
             let mut chosen = BTreeMap::<i64, (u64, PartitionsByTopic)>::new();
@@ -239,7 +239,7 @@ impl MarkerDeliveries {
     }
 
     /// Handles another broker's response to a WriteTxnMarkers, or the failure to reach it.
-    pub fn on_remote_markers(
+    pub(crate) fn on_remote_markers(
         &mut self,
         cx: &Context,
         connection: PooledConnection,
@@ -271,7 +271,7 @@ impl MarkerDeliveries {
     /// Cancels the deliveries for transactional ids that have moved to another coordinator. That coordinator finishes
     /// them, and the producer continues. A retry from here could then end the producer's next transaction, if its
     /// client keeps one epoch for all its transactions.
-    pub fn cancel(&mut self, has_moved: impl Fn(&str) -> bool) {
+    pub(crate) fn cancel(&mut self, has_moved: impl Fn(&str) -> bool) {
         for (_, number) in self.by_id.extract_if(.., |id, _| has_moved(id)) {
             self.decisions.remove(&number);
         }
@@ -348,7 +348,7 @@ impl MarkerDeliveries {
     }
 
     /// Sends unsent markers, and those whose retry is due.
-    pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut GroupHost) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut GroupHost) {
         while let Some((number, partition)) = self.retries.pop_due(cx.now.elapsed_ms) {
             if let Some(decision) = self.decisions.get_mut(&number) {
                 if decision.unsent.is_empty() {
@@ -380,7 +380,7 @@ impl MarkerDeliveries {
 
     /// Writes the marker of a hanging transaction, and never retries. A retry could reach the next leader after that
     /// has ended the transaction itself, and would then end the producer's next transaction.
-    pub fn write_once(
+    pub(crate) fn write_once(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -392,7 +392,7 @@ impl MarkerDeliveries {
     }
 
     /// Handles a marker that is committed or has failed.
-    pub fn on_marker(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
+    pub(crate) fn on_marker(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
         if let Some(cause) = self.writing.remove(&number) {
             self.on_written(cx, cause, code);
         }
@@ -409,7 +409,7 @@ impl MarkerDeliveries {
 
     /// WriteTxnMarkers (key 27), from another coordinator or from an administrator who ends a hanging transaction
     /// (KIP-664).
-    pub fn on_request(
+    pub(crate) fn on_request(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,

@@ -15,7 +15,7 @@ mod admin_changes;
 mod encoding;
 mod epoch_ends;
 mod gather;
-pub mod group;
+pub(crate) mod group;
 mod group_writes;
 mod groups;
 mod hanging;
@@ -61,7 +61,7 @@ use share::unsynced::{HeldStateWrites, StateRequestBatch};
 use share::{StateKey, StateRequest, StateResponse, StateRpc};
 use share_states::{ShareStateRouter, StateRequester};
 use torn::TornTransactions;
-pub use transaction::OpenTransactions;
+pub(crate) use transaction::OpenTransactions;
 use transaction::{TransactionRequest, TxnPartitionsRequest};
 use transactions::TransactionHost;
 
@@ -94,7 +94,7 @@ pub(crate) struct Coordinators {
 
 impl Coordinators {
     /// Creates the coordinators, with no partition loaded. `seed` seeds the generator of member ids.
-    pub fn new(config: &BrokerConfig, memory: &MemoryLedger, seed: u64) -> Coordinators {
+    pub(crate) fn new(config: &BrokerConfig, memory: &MemoryLedger, seed: u64) -> Coordinators {
         Coordinators {
             groups: GroupHost::from_config(config, memory, seed),
             transactions: TransactionHost::new(config, memory),
@@ -112,7 +112,7 @@ impl Coordinators {
     }
 
     /// The memory of groups and transactions.
-    pub fn state_usage(&self) -> Vec<StateUsage> {
+    pub(crate) fn state_usage(&self) -> Vec<StateUsage> {
         [
             self.groups.coordinator().state_usage(),
             self.transactions.host.coordinator().state_usage(),
@@ -120,18 +120,18 @@ impl Coordinators {
         .concat()
     }
 
-    pub fn transaction_coordinator(&self) -> &transaction::TransactionCoordinator {
+    pub(crate) fn transaction_coordinator(&self) -> &transaction::TransactionCoordinator {
         self.transactions.host.coordinator()
     }
 
     /// Forgets some idle transactional ids, if they exceed the memory that they can have.
-    pub fn evict_transactional_ids(&mut self, cx: &Context) {
+    pub(crate) fn evict_transactional_ids(&mut self, cx: &Context) {
         if self.transaction_coordinator().needs_eviction() {
             self.transactions.host.coordinator_mut().evict_ids(cx.now);
         }
     }
 
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.transactions.host.coordinator_mut().disconnect(connection);
     }
 
@@ -154,7 +154,7 @@ impl Coordinators {
 
     // ---- requests
 
-    pub fn submit_group_request(
+    pub(crate) fn submit_group_request(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -209,7 +209,7 @@ impl Coordinators {
         }
     }
 
-    pub fn submit_transaction_request(
+    pub(crate) fn submit_transaction_request(
         &mut self,
         cx: &mut Context,
         caller: &Caller,
@@ -219,13 +219,18 @@ impl Coordinators {
     }
 
     /// Handles ListGroups (key 16), or one part of it. Returns the coordinator partition at which the next part begins.
-    pub fn list_groups(&mut self, cx: &Context, caller: &Caller, request: &ListGroupsRequest) -> Option<i32> {
+    pub(crate) fn list_groups(
+        &mut self,
+        cx: &Context,
+        caller: &Caller,
+        request: &ListGroupsRequest,
+    ) -> Option<i32> {
         self.groups.coordinator_mut().list_part(cx.now, caller, request)
     }
 
     /// Handles ListTransactions (key 66), or one part of it. Returns the coordinator partition at which the next part
     /// begins.
-    pub fn list_transactions(
+    pub(crate) fn list_transactions(
         &mut self,
         cx: &mut Context,
         caller: &Caller,
@@ -238,17 +243,22 @@ impl Coordinators {
     }
 
     /// AddPartitionsToTxn (key 24).
-    pub fn add_partitions(&mut self, cx: &mut Context, caller: &Caller, request: AddPartitionsToTxnRequest) {
+    pub(crate) fn add_partitions(
+        &mut self,
+        cx: &mut Context,
+        caller: &Caller,
+        request: AddPartitionsToTxnRequest,
+    ) {
         self.transactions.add_partitions(cx, caller, request);
     }
 
     /// AddOffsetsToTxn (key 25).
-    pub fn add_offsets(&mut self, cx: &mut Context, caller: &Caller, request: AddOffsetsToTxnRequest) {
+    pub(crate) fn add_offsets(&mut self, cx: &mut Context, caller: &Caller, request: AddOffsetsToTxnRequest) {
         self.transactions.add_offsets(cx, &self.groups, caller, request);
     }
 
     /// TxnOffsetCommit (key 28).
-    pub fn commit_offsets(
+    pub(crate) fn commit_offsets(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -259,7 +269,7 @@ impl Coordinators {
     }
 
     /// WriteTxnMarkers (key 27).
-    pub fn write_markers(
+    pub(crate) fn write_markers(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -271,18 +281,18 @@ impl Coordinators {
     }
 
     /// InitProducerId (key 22) without a transactional id.
-    pub fn assign_producer_id(&mut self, cx: &mut Context, id: RequestId) {
+    pub(crate) fn assign_producer_id(&mut self, cx: &mut Context, id: RequestId) {
         self.transactions.assign_producer_id(cx, id);
     }
 
     /// Whether a producer id can be assigned without the controller.
-    pub fn has_producer_id(&self) -> bool {
+    pub(crate) fn has_producer_id(&self) -> bool {
         self.transactions.has_producer_id()
     }
 
     /// Checks whether the partitions of a Produce are in its transaction, or adds them. The result comes as
     /// [`Notification::TransactionVerified`].
-    pub fn add_to_transaction(
+    pub(crate) fn add_to_transaction(
         &mut self,
         cx: &mut Context,
         produce: Vec<RequestId>,
@@ -293,7 +303,7 @@ impl Coordinators {
 
     /// Sends a request of a partition's leader to the share coordinator. [`take_share_states`](Self::take_share_states)
     /// returns the response later.
-    pub fn submit_share_state_request(
+    pub(crate) fn submit_share_state_request(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -322,7 +332,7 @@ impl Coordinators {
 
     /// Sends the held batch with this number to the share coordinator, now that the records that it covers are synced.
     /// If the sync has failed, its requests fail.
-    pub fn on_share_records_synced(
+    pub(crate) fn on_share_records_synced(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -341,12 +351,12 @@ impl Coordinators {
     }
 
     /// Takes the share coordinator's responses for leaders, by the numbers of their requests.
-    pub fn take_share_states(&mut self) -> Vec<(u64, StateResponse)> {
+    pub(crate) fn take_share_states(&mut self) -> Vec<(u64, StateResponse)> {
         self.states.take_for_leaders()
     }
 
     /// Handles requests of other brokers to the share coordinator (keys 83 to 87).
-    pub fn serve_share_states(
+    pub(crate) fn serve_share_states(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -359,7 +369,7 @@ impl Coordinators {
     // ---- events from other modules
 
     /// Applies a metadata delta. The context already has the image after it.
-    pub fn apply_metadata(&mut self, cx: &mut Context, replicas: &Replicas, delta: &MetadataDelta) {
+    pub(crate) fn apply_metadata(&mut self, cx: &mut Context, replicas: &Replicas, delta: &MetadataDelta) {
         let grown = delta
             .changed_topics()
             .filter(|(before, after)| before.partitions.len() != after.partitions.len());
@@ -384,19 +394,19 @@ impl Coordinators {
     }
 
     /// Handles a metadata delta after the replicas have applied it.
-    pub fn on_replicas_changed(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
+    pub(crate) fn on_replicas_changed(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
         self.groups.waive_proofs(cx, replicas, delta);
     }
 
     /// Handles a topic that was created, or may have more partitions than before.
-    pub fn on_topic_exists(&mut self, cx: &mut Context, replicas: &Replicas, topic: &Topic) {
+    pub(crate) fn on_topic_exists(&mut self, cx: &mut Context, replicas: &Replicas, topic: &Topic) {
         for host in self.hosts_mut() {
             host.on_topic_exists(cx, replicas, topic);
         }
     }
 
     /// Handles this broker's election as the leader of a partition. The log may not be open yet.
-    pub fn on_leads(&mut self, cx: &mut Context, replicas: &mut Replicas, key: LogKey) {
+    pub(crate) fn on_leads(&mut self, cx: &mut Context, replicas: &mut Replicas, key: LogKey) {
         if let Some(host) = self.host_of(key) {
             replicas.queue_for_broker(key);
             host.load(cx, replicas, key);
@@ -406,7 +416,7 @@ impl Coordinators {
     }
 
     /// Unloads the coordinator partition of a log that this broker no longer serves.
-    pub fn on_resigned(&mut self, cx: &Context, key: LogKey) {
+    pub(crate) fn on_resigned(&mut self, cx: &Context, key: LogKey) {
         // If the only replica has failed, no other broker will finish the deliveries.
         let topic = cx.image.topic(key.topic_id);
         let state = topic.and_then(|topic| topic.partitions.get(usize::try_from(key.partition).ok()?));
@@ -426,14 +436,20 @@ impl Coordinators {
     }
 
     /// Handles an advance of a partition's high watermark.
-    pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
+    pub(crate) fn on_committed(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        key: LogKey,
+        high_watermark: i64,
+    ) {
         if let Some(host) = self.host_of(key) {
             host.on_committed(cx, replicas, key, high_watermark);
         }
     }
 
     /// Reloads a coordinator partition after failed appends, because its state may differ from the log.
-    pub fn on_lost(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
+    pub(crate) fn on_lost(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
         if let Some(host) = self.host_of(key) {
             host.reload(cx, replicas, key);
         }
@@ -446,21 +462,26 @@ impl Coordinators {
     }
 
     /// Unloads the coordinator partitions in a log directory that is full.
-    pub fn on_dir_full(&mut self, replicas: &Replicas, io_queue: IoQueueId) {
+    pub(crate) fn on_dir_full(&mut self, replicas: &Replicas, io_queue: IoQueueId) {
         for key in self.partitions_in_dir(replicas, io_queue) {
             self.unload(key);
         }
     }
 
     /// Loads the coordinator partitions in a log directory that has space again.
-    pub fn on_dir_has_space(&mut self, cx: &mut Context, replicas: &mut Replicas, io_queue: IoQueueId) {
+    pub(crate) fn on_dir_has_space(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        io_queue: IoQueueId,
+    ) {
         for key in self.partitions_in_dir(replicas, io_queue) {
             self.on_leads(cx, replicas, key);
         }
     }
 
     /// Handles the records that a job has read for a coordinator partition that is loading.
-    pub fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -473,21 +494,21 @@ impl Coordinators {
     }
 
     /// A job has matched the topic names for a [`Notification::TopicSearch`].
-    pub fn on_matched(&mut self, cx: &Context, done: MatchDone) {
+    pub(crate) fn on_matched(&mut self, cx: &Context, done: MatchDone) {
         let groups = self.groups.coordinator_mut();
         groups.matched(cx.now, &done.group, done.since_ms, done.found);
     }
 
     /// A topic of a [`Notification::TopicsNeeded`] is not created. `group` is set if the refusal concerns only that
     /// group's client.
-    pub fn on_topic_refused(&mut self, cx: &Context, group: Option<Str>, topic: Str, reason: String) {
+    pub(crate) fn on_topic_refused(&mut self, cx: &Context, group: Option<Str>, topic: Str, reason: String) {
         self.groups
             .coordinator_mut()
             .topic_refused(cx.now, group, topic, reason);
     }
 
     /// Sends the response to a deletion or reset that has waited for a sync. Without the sync, the client has to retry.
-    pub fn on_admin_change_synced(&mut self, cx: &mut Context, id: RequestId, is_synced: bool) {
+    pub(crate) fn on_admin_change_synced(&mut self, cx: &mut Context, id: RequestId, is_synced: bool) {
         if let Some(mut response) = self.admin_changes.take(id) {
             if !is_synced {
                 response.refuse(ErrorCode::NOT_COORDINATOR);
@@ -497,12 +518,12 @@ impl Coordinators {
     }
 
     /// Handles a marker that is committed or has failed.
-    pub fn on_marker(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
+    pub(crate) fn on_marker(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
         self.deliveries.on_marker(cx, number, code);
     }
 
     /// Handles another broker's response to a batch of requests, or the failure to reach it.
-    pub fn on_batch_response(
+    pub(crate) fn on_batch_response(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -522,7 +543,7 @@ impl Coordinators {
     }
 
     /// Handles another leader's response with the end of a log that a share group reads.
-    pub fn on_remote_log_end(
+    pub(crate) fn on_remote_log_end(
         &mut self,
         cx: &mut Context,
         number: u64,
@@ -532,12 +553,12 @@ impl Coordinators {
     }
 
     /// Handles the controller's response to a request for a block of producer ids.
-    pub fn on_producer_ids(&mut self, cx: &mut Context, response: Result<ProducerIdBlock, ErrorCode>) {
+    pub(crate) fn on_producer_ids(&mut self, cx: &mut Context, response: Result<ProducerIdBlock, ErrorCode>) {
         self.transactions.on_producer_ids(cx, response);
     }
 
     /// Handles another leader's response about the ends of its epochs.
-    pub fn on_remote_epoch_ends(
+    pub(crate) fn on_remote_epoch_ends(
         &mut self,
         leader: BrokerId,
         response: Result<PeerResponse, ConnectionError>,
@@ -546,7 +567,7 @@ impl Coordinators {
     }
 
     /// Handles another leader's response about the ends of its logs.
-    pub fn on_remote_log_ends(
+    pub(crate) fn on_remote_log_ends(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -560,12 +581,12 @@ impl Coordinators {
     // ---- metrics
 
     /// The number of topics in which a power cut may have [`torn`] transactions.
-    pub fn topics_with_torn_transactions(&self, cx: &Context) -> usize {
+    pub(crate) fn topics_with_torn_transactions(&self, cx: &Context) -> usize {
         self.torn.topic_count(cx)
     }
 
     /// The partitions and offsets of some groups, for metrics. See [`group::GroupCoordinator::progress_after`].
-    pub fn progress_after(
+    pub(crate) fn progress_after(
         &self,
         cx: &Context,
         replicas: &Replicas,
@@ -578,7 +599,7 @@ impl Coordinators {
 
     /// The open transactions of one coordinator partition, for metrics. See
     /// [`transaction::TransactionCoordinator::open_transactions_from`].
-    pub fn open_transactions_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
+    pub(crate) fn open_transactions_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
         self.transactions
             .host
             .coordinator()
@@ -588,7 +609,7 @@ impl Coordinators {
     // ---- output
 
     /// The earliest deadline of a coordinator.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let of_hosts = earliest(self.hosts().map(AnyHost::next_deadline_ms));
         earliest([
             of_hosts,
@@ -602,7 +623,7 @@ impl Coordinators {
     }
 
     /// Fires the timers and retries that are due.
-    pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         for host in self.hosts_mut() {
             host.tick(cx, replicas);
         }
@@ -615,12 +636,12 @@ impl Coordinators {
     }
 
     /// Unloads all coordinator partitions when the broker shuts down. Clients have to find other coordinators.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.hosts_mut().into_iter().for_each(AnyHost::stop);
     }
 
     /// Handles the output of the coordinators until there is none.
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         loop {
             for markers in self.deliveries.take_finished() {
                 let transactions = self.transactions.host.coordinator_mut();

@@ -36,12 +36,12 @@ pub(crate) struct CoordinatorRecord {
 
 impl CoordinatorRecord {
     /// An upper bound on the record's size in a batch.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_BYTES
     }
 
     /// Whether it fits into a batch of this size.
-    pub fn fits(&self, batch_bytes_max: usize) -> bool {
+    pub(crate) fn fits(&self, batch_bytes_max: usize) -> bool {
         BatchHeader::SIZE + self.size() <= batch_bytes_max
     }
 }
@@ -123,7 +123,7 @@ impl<R> Default for Outbox<R> {
 impl<R> Outbox<R> {
     /// Creates the outbox of a coordinator partition that was loaded from the records below `log_end_offset`. The last
     /// of them may not be committed yet, so responses wait for it.
-    pub fn after_loading(log_end_offset: i64) -> Outbox<R> {
+    pub(crate) fn after_loading(log_end_offset: i64) -> Outbox<R> {
         let last_offset = Some(log_end_offset - 1);
         Outbox {
             produced: 1,
@@ -138,14 +138,14 @@ impl<R> Outbox<R> {
     }
 
     /// Adds a record.
-    pub fn record(&mut self, record: CoordinatorRecord) {
+    pub(crate) fn record(&mut self, record: CoordinatorRecord) {
         self.produced += 1;
         self.unbatched.push_back(OutboxEntry::Record(None, record));
     }
 
     /// Adds the record for a change that can no longer be refused. If the record could not be encoded, the coordinator
     /// partition fails and has to be reloaded. The lengths in requests are limited so that this does not happen.
-    pub fn record_or_fail(&mut self, record: Result<CoordinatorRecord, EncodeError>) {
+    pub(crate) fn record_or_fail(&mut self, record: Result<CoordinatorRecord, EncodeError>) {
         match record {
             Ok(record) => self.record(record),
             Err(error) => self.failure = Some(error),
@@ -153,7 +153,7 @@ impl<R> Outbox<R> {
     }
 
     /// Adds many records, for a change that cannot be refused any more. Later records wait behind them.
-    pub fn series(&mut self, series: impl RecordSeries + 'static) {
+    pub(crate) fn series(&mut self, series: impl RecordSeries + 'static) {
         if let Some(entry) = self.advance(Box::new(series)) {
             self.produced += 1;
             self.unbatched.push_back(entry);
@@ -167,7 +167,7 @@ impl<R> Outbox<R> {
     }
 
     /// The encoding error that has made the coordinator partition unusable, if any.
-    pub fn failure(&self) -> Option<&EncodeError> {
+    pub(crate) fn failure(&self) -> Option<&EncodeError> {
         self.failure.as_ref()
     }
 
@@ -181,14 +181,14 @@ impl<R> Outbox<R> {
     /// Adds a transaction marker. It is appended in this event, after all series before it: producers are checked
     /// against the log. If it waited here, a fenced producer could commit offsets that follow the marker and belong to
     /// no transaction.
-    pub fn marker(&mut self, marker: Batch) {
+    pub(crate) fn marker(&mut self, marker: Batch) {
         self.markers += 1;
         self.produced += 1;
         self.unbatched.push_back(OutboxEntry::Marker(Box::new(marker)));
     }
 
     /// The number of records produced so far. Callers compare it to see whether there are new ones.
-    pub fn produced(&self) -> u64 {
+    pub(crate) fn produced(&self) -> u64 {
         self.produced
     }
 
@@ -197,7 +197,7 @@ impl<R> Outbox<R> {
     ///
     /// A new leader comes from the ISR and no longer fetches from this broker. So the responses wait until this broker
     /// learns of the new leader, and then become NOT_COORDINATOR. This works without the controller.
-    pub fn prove_leadership(&mut self, no_change: Result<CoordinatorRecord, EncodeError>) {
+    pub(crate) fn prove_leadership(&mut self, no_change: Result<CoordinatorRecord, EncodeError>) {
         if !self.unbatched.is_empty() {
             return;
         }
@@ -209,20 +209,20 @@ impl<R> Outbox<R> {
     }
 
     /// Releases the waiting responses if every uncommitted record is only a proof of leadership.
-    pub fn waive_proofs(&mut self) {
+    pub(crate) fn waive_proofs(&mut self) {
         if self.proofs.start <= self.committed && self.proofs.end == self.produced {
             self.committed = self.produced;
         }
     }
 
     /// Adds a response that is sent once all records so far are committed.
-    pub fn reply(&mut self, reply: R) {
+    pub(crate) fn reply(&mut self, reply: R) {
         self.replies.push_back((self.produced, reply));
     }
 
     /// Takes the next batch: as many records as fit into `bytes_max`, at least one, all of the same transaction or of
     /// none. After `None`, call it again when there are new records or a batch is committed.
-    pub fn take_batch(&mut self, bytes_max: usize) -> Option<Batch> {
+    pub(crate) fn take_batch(&mut self, bytes_max: usize) -> Option<Batch> {
         let in_flight = || self.in_flight.iter().map(|flight| flight.bytes).sum::<usize>();
         if matches!(self.unbatched.front()?, OutboxEntry::Series(..))
             && self.markers == 0
@@ -286,7 +286,7 @@ impl<R> Outbox<R> {
     }
 
     /// Records that the oldest batch without an offset was appended, with its last record at `last_offset`.
-    pub fn appended(&mut self, last_offset: i64) {
+    pub(crate) fn appended(&mut self, last_offset: i64) {
         let flight = self
             .in_flight
             .iter_mut()
@@ -296,7 +296,7 @@ impl<R> Outbox<R> {
     }
 
     /// Records the log's high watermark, which never falls.
-    pub fn committed(&mut self, high_watermark: i64) {
+    pub(crate) fn committed(&mut self, high_watermark: i64) {
         self.high_watermark = self.high_watermark.max(high_watermark);
         self.advance_committed();
     }
@@ -317,7 +317,7 @@ impl<R> Outbox<R> {
     }
 
     /// Takes the next response whose records are committed.
-    pub fn take_reply(&mut self) -> Option<R> {
+    pub(crate) fn take_reply(&mut self) -> Option<R> {
         let (waits_for, _) = self.replies.front()?;
         if *waits_for > self.committed {
             return None;
@@ -326,7 +326,7 @@ impl<R> Outbox<R> {
     }
 
     /// Takes all responses that still wait. This broker will not commit their records.
-    pub fn into_replies(self) -> impl Iterator<Item = R> {
+    pub(crate) fn into_replies(self) -> impl Iterator<Item = R> {
         self.replies.into_iter().map(|(_, reply)| reply)
     }
 }

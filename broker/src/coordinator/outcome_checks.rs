@@ -56,7 +56,7 @@ pub(super) struct HangingTransaction {
 
 impl OutcomeChecks {
     /// Queues an open transaction for a check, after a delay in which it may end by itself.
-    pub fn push(&mut self, cx: &Context, key: LogKey, open: ProducerState) {
+    pub(crate) fn push(&mut self, cx: &Context, key: LogKey, open: ProducerState) {
         let due_ms = cx.now.elapsed_ms + DELAY_MS;
         self.queue.push_back(SuspectTransaction {
             key,
@@ -67,7 +67,7 @@ impl OutcomeChecks {
     }
 
     /// When the next check is due; `None` while one is running.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.queue
             .front()
             .filter(|_| self.current.is_none())
@@ -75,7 +75,7 @@ impl OutcomeChecks {
     }
 
     /// Begins the next check, if one is due.
-    pub fn tick(&mut self, cx: &mut Context, replicas: &Replicas) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &Replicas) {
         while self.current.is_none()
             && let Some(suspect) = self
                 .queue
@@ -143,7 +143,7 @@ impl OutcomeChecks {
     }
 
     /// Handles one broker's response. Returns the transaction if it needs a marker now.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         cx: &Context,
         replicas: &Replicas,

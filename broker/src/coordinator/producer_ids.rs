@@ -44,7 +44,11 @@ impl ProducerIdSource for ProducerIdManager {
 
 impl ProducerIdManager {
     /// Returns the request if it can continue at once. Otherwise queues it until a block is allocated.
-    pub fn admit(&mut self, cx: &mut Context, request: ProducerIdRequest) -> Option<ProducerIdRequest> {
+    pub(crate) fn admit(
+        &mut self,
+        cx: &mut Context,
+        request: ProducerIdRequest,
+    ) -> Option<ProducerIdRequest> {
         if cx.image.next_producer_id - self.end > PRODUCER_ID_REGION / 2 {
             // The cluster has moved to another range of ids because it has a mirror, so drop the rest of the block.
             self.end = self.next;
@@ -60,18 +64,18 @@ impl ProducerIdManager {
     }
 
     /// Whether the current block has an id left.
-    pub fn has_id(&self) -> bool {
+    pub(crate) fn has_id(&self) -> bool {
         self.next < self.end
     }
 
     /// Stores a block that the controller has allocated.
-    pub fn allocated(&mut self, block: ProducerIdBlock) {
+    pub(crate) fn allocated(&mut self, block: ProducerIdBlock) {
         self.next = block.first;
         self.end = block.first + i64::from(block.count);
     }
 
     /// Takes the next waiting request that can continue. Requests another block when the current one is used up.
-    pub fn next_admitted(&mut self, cx: &mut Context) -> Option<ProducerIdRequest> {
+    pub(crate) fn next_admitted(&mut self, cx: &mut Context) -> Option<ProducerIdRequest> {
         if self.next < self.end {
             return self.waiting.pop_front();
         }
@@ -82,7 +86,7 @@ impl ProducerIdManager {
     }
 
     /// Takes all waiting requests after a failed allocation. They continue without an id.
-    pub fn take_waiting(&mut self) -> VecDeque<ProducerIdRequest> {
+    pub(crate) fn take_waiting(&mut self) -> VecDeque<ProducerIdRequest> {
         std::mem::take(&mut self.waiting)
     }
 }

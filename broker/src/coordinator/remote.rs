@@ -107,7 +107,7 @@ pub(super) struct RemoteCoordinators(RequestBatches<TransactionCheck>);
 
 impl RemoteCoordinators {
     /// Queues a request for [`send_ready`](Self::send_ready). Returns `false` if the coordinator's address is unknown.
-    pub fn add_partitions(
+    pub(crate) fn add_partitions(
         &mut self,
         cx: &Context,
         coordinator: BrokerId,
@@ -128,7 +128,7 @@ impl RemoteCoordinators {
     }
 
     /// Takes a coordinator's response, or the failure to reach it. Returns the results with their tokens.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,
@@ -157,7 +157,7 @@ impl RemoteCoordinators {
     }
 
     /// Sends the queued requests that may leave. Returns the results of those whose coordinator has lost its address.
-    pub fn send_ready(&mut self, cx: &mut Context) -> Vec<(u64, TxnPartitionsResult)> {
+    pub(crate) fn send_ready(&mut self, cx: &mut Context) -> Vec<(u64, TxnPartitionsResult)> {
         let mut failed = Vec::new();
         while let Some(connection) = self.0.next_ready() {
             let Some(peer) = peer(cx, connection.broker) else {

@@ -41,12 +41,12 @@ impl<T: BatchEntry> Default for RequestBatches<T> {
 }
 
 impl<T: BatchEntry> RequestBatches<T> {
-    pub fn push(&mut self, broker: BrokerId, entry: T) {
+    pub(crate) fn push(&mut self, broker: BrokerId, entry: T) {
         self.waiting.entry(broker).or_default().push_back(entry);
     }
 
     /// A free connection to a broker for which an entry may leave.
-    pub fn next_ready(&self) -> Option<PooledConnection> {
+    pub(crate) fn next_ready(&self) -> Option<PooledConnection> {
         self.waiting.iter().find_map(|(broker, waiting)| {
             let mut connections = T::POOL.connections_to(*broker);
             let free = connections.find(|connection| !self.in_flight.contains_key(connection))?;
@@ -66,7 +66,7 @@ impl<T: BatchEntry> RequestBatches<T> {
     ///
     /// # Panics
     /// If the connection is not [ready](Self::next_ready), or no entry joins.
-    pub fn begin(&mut self, connection: PooledConnection, mut joins: impl FnMut(&T) -> bool) -> &[T] {
+    pub(crate) fn begin(&mut self, connection: PooledConnection, mut joins: impl FnMut(&T) -> bool) -> &[T] {
         let broker = connection.broker;
         let mut waiting = self.take_waiting(broker);
         let mut keys_left_behind = BTreeSet::new();
@@ -95,7 +95,7 @@ impl<T: BatchEntry> RequestBatches<T> {
     }
 
     /// Ends the request on a connection, and returns its entries.
-    pub fn finish(&mut self, connection: PooledConnection) -> Vec<T> {
+    pub(crate) fn finish(&mut self, connection: PooledConnection) -> Vec<T> {
         let batch = self.in_flight.remove(&connection).unwrap_or_default();
         let keys = self.keys_in_flight.entry(connection.broker).or_default();
         for entry in &batch {
@@ -105,7 +105,7 @@ impl<T: BatchEntry> RequestBatches<T> {
     }
 
     /// Removes the entries that wait for a broker.
-    pub fn take_waiting(&mut self, broker: BrokerId) -> VecDeque<T> {
+    pub(crate) fn take_waiting(&mut self, broker: BrokerId) -> VecDeque<T> {
         self.waiting.remove(&broker).unwrap_or_default()
     }
 }

@@ -115,7 +115,7 @@ struct PendingRequest {
 }
 
 impl ShareStateRouter {
-    pub fn new(config: ShareCoordinatorConfig) -> ShareStateRouter {
+    pub(crate) fn new(config: ShareCoordinatorConfig) -> ShareStateRouter {
         ShareStateRouter {
             host: CoordinatorHost::new(SHARE_STATE, ShareCoordinator::new(config)),
             requesters: BTreeMap::new(),
@@ -132,7 +132,7 @@ impl ShareStateRouter {
     }
 
     /// Sends requests for share states. The requester gets all responses together.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -193,7 +193,7 @@ impl ShareStateRouter {
 
     /// Sends another request for each one that has completed, as far as the event's budget allows. The local
     /// coordinator often responds at once, so without the budget one event would send every request.
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         while !self.to_resume.is_empty()
             && cx.budget.has_capacity(BackgroundTask::States)
             && let Some(requester) = self.next_to_resume()
@@ -218,12 +218,18 @@ impl ShareStateRouter {
     }
 
     /// Whether there are responses to take.
-    pub fn needs_poll(&self) -> bool {
+    pub(crate) fn needs_poll(&self) -> bool {
         self.host.needs_poll() || !self.for_groups.is_empty()
     }
 
     /// Handles a request of another broker.
-    pub fn serve(&mut self, cx: &mut Context, replicas: &mut Replicas, id: RequestId, request: StateRpc) {
+    pub(crate) fn serve(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: RequestId,
+        request: StateRpc,
+    ) {
         let (api, states) = request.split();
         self.submit(cx, replicas, StateRequester::Broker(id, api), states);
     }
@@ -306,14 +312,14 @@ impl ShareStateRouter {
     }
 
     /// Sends the requests for other coordinators that may leave.
-    pub fn send_remote(&mut self, cx: &mut Context) {
+    pub(crate) fn send_remote(&mut self, cx: &mut Context) {
         for outcome in self.remote.send_ready(cx) {
             self.on_remote_outcome(cx, outcome);
         }
     }
 
     /// Handles another coordinator's response, or the failure to reach it.
-    pub fn on_remote(
+    pub(crate) fn on_remote(
         &mut self,
         cx: &mut Context,
         connection: PooledConnection,
@@ -332,7 +338,7 @@ impl ShareStateRouter {
     }
 
     /// Completes a request with its response, or schedules a retry.
-    pub fn respond(&mut self, cx: &mut Context, number: u64, response: StateResponse) {
+    pub(crate) fn respond(&mut self, cx: &mut Context, number: u64, response: StateResponse) {
         let Some(pending) = self.requests.get(&number) else {
             return;
         };
@@ -438,12 +444,12 @@ impl ShareStateRouter {
     }
 
     /// Takes the responses for leaders.
-    pub fn take_for_leaders(&mut self) -> Vec<(u64, StateResponse)> {
+    pub(crate) fn take_for_leaders(&mut self) -> Vec<(u64, StateResponse)> {
         std::mem::take(&mut self.for_leaders)
     }
 
     /// Fails requests that were never submitted.
-    pub fn fail(
+    pub(crate) fn fail(
         &mut self,
         cx: &mut Context,
         requester: StateRequester,
@@ -457,16 +463,16 @@ impl ShareStateRouter {
     }
 
     /// Takes the responses for groups.
-    pub fn take_for_groups(&mut self) -> Vec<(Str, Box<StateTask>, StateResponses)> {
+    pub(crate) fn take_for_groups(&mut self) -> Vec<(Str, Box<StateTask>, StateResponses)> {
         std::mem::take(&mut self.for_groups)
     }
 
     /// When the next request is retried.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.retries.first_ms()
     }
 
-    pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         while let Some(number) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.send(cx, replicas, number);
         }

@@ -24,7 +24,7 @@ pub(super) struct TornTransactions {
 
 impl TornTransactions {
     /// Notes the topic if this broker was elected after a possible loss of records, and the log has had transactions.
-    pub fn on_leads(&mut self, cx: &Context, replicas: &Replicas, key: LogKey) {
+    pub(crate) fn on_leads(&mut self, cx: &Context, replicas: &Replicas, key: LogKey) {
         // A producer has a coordinator epoch only after a marker.
         let is_transactional =
             |producer: ProducerState| producer.coordinator_epoch >= 0 || producer.transaction_start.is_some();
@@ -38,7 +38,7 @@ impl TornTransactions {
 
     /// Notes a topic that had transactions before a loss, unless it syncs them or is internal. Each call renews the
     /// report of all noted topics, and an expired report is cleared first.
-    pub fn add(&mut self, cx: &Context, name: &str) {
+    pub(crate) fn add(&mut self, cx: &Context, name: &str) {
         let Some(topic) = cx.image.topic_by_name(name) else {
             return;
         };
@@ -60,7 +60,7 @@ impl TornTransactions {
     }
 
     /// The number of noted topics; 0 once their report has expired.
-    pub fn topic_count(&self, cx: &Context) -> usize {
+    pub(crate) fn topic_count(&self, cx: &Context) -> usize {
         if cx.now.elapsed_ms < self.until_ms {
             self.topics.len()
         } else {

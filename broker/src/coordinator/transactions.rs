@@ -84,7 +84,7 @@ enum WaitingWrite {
 }
 
 impl TransactionHost {
-    pub fn new(config: &BrokerConfig, memory: &MemoryLedger) -> TransactionHost {
+    pub(crate) fn new(config: &BrokerConfig, memory: &MemoryLedger) -> TransactionHost {
         TransactionHost {
             host: CoordinatorHost::new(TRANSACTION_STATE, TransactionCoordinator::new(config, memory)),
             remote: RemoteCoordinators::default(),
@@ -96,7 +96,7 @@ impl TransactionHost {
     }
 
     /// Passes a request to the coordinator. The response comes as [`Notification::Response`].
-    pub fn submit(&mut self, cx: &mut Context, caller: &Caller, request: TransactionRequest) {
+    pub(crate) fn submit(&mut self, cx: &mut Context, caller: &Caller, request: TransactionRequest) {
         let to = TransactionCaller {
             is_service: caller.client_id.as_deref().is_some_and(is_service),
             id: caller.id,
@@ -122,11 +122,11 @@ impl TransactionHost {
 
     /// InitProducerId (key 22) without a transactional id. A client that sends its producer id asks for a higher epoch
     /// of it, but a new id works as well.
-    pub fn assign_producer_id(&mut self, cx: &mut Context, id: RequestId) {
+    pub(crate) fn assign_producer_id(&mut self, cx: &mut Context, id: RequestId) {
         self.admit_for_producer_id(cx, ProducerIdRequest::Idempotent(id));
     }
 
-    pub fn has_producer_id(&self) -> bool {
+    pub(crate) fn has_producer_id(&self) -> bool {
         self.producer_ids.has_id()
     }
 
@@ -155,7 +155,7 @@ impl TransactionHost {
     }
 
     /// Handles the controller's response to a request for a block of producer ids.
-    pub fn on_producer_ids(&mut self, cx: &mut Context, response: Result<ProducerIdBlock, ErrorCode>) {
+    pub(crate) fn on_producer_ids(&mut self, cx: &mut Context, response: Result<ProducerIdBlock, ErrorCode>) {
         match response {
             Ok(block) => {
                 self.producer_ids.allocated(block);
@@ -175,7 +175,12 @@ impl TransactionHost {
     // ---- partitions and offsets in transactions
 
     /// AddPartitionsToTxn (key 24).
-    pub fn add_partitions(&mut self, cx: &mut Context, caller: &Caller, request: AddPartitionsToTxnRequest) {
+    pub(crate) fn add_partitions(
+        &mut self,
+        cx: &mut Context,
+        caller: &Caller,
+        request: AddPartitionsToTxnRequest,
+    ) {
         let batched = caller.version >= BATCHED_SINCE;
         let transactions = if batched {
             request.transactions
@@ -211,7 +216,7 @@ impl TransactionHost {
     }
 
     /// AddOffsetsToTxn (key 25).
-    pub fn add_offsets(
+    pub(crate) fn add_offsets(
         &mut self,
         cx: &mut Context,
         groups: &GroupHost,
@@ -224,7 +229,7 @@ impl TransactionHost {
 
     /// Checks whether the partitions of a Produce are in its transaction, or adds them. The result comes as
     /// [`Notification::TransactionVerified`].
-    pub fn add_to_transaction(
+    pub(crate) fn add_to_transaction(
         &mut self,
         cx: &mut Context,
         produce: Vec<RequestId>,
@@ -250,11 +255,11 @@ impl TransactionHost {
         self.send_check(cx, token);
     }
 
-    pub fn next_retry_ms(&self) -> Option<u64> {
+    pub(crate) fn next_retry_ms(&self) -> Option<u64> {
         self.retries.first_ms()
     }
 
-    pub fn send_due_retries(&mut self, cx: &Context) {
+    pub(crate) fn send_due_retries(&mut self, cx: &Context) {
         while let Some(token) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.send_check(cx, token);
         }
@@ -275,7 +280,7 @@ impl TransactionHost {
     }
 
     /// Resumes the write that waits under `token`, after the coordinator has verified or added its partitions.
-    pub fn on_partitions_added(
+    pub(crate) fn on_partitions_added(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,
@@ -308,7 +313,7 @@ impl TransactionHost {
     }
 
     /// TxnOffsetCommit (key 28). The partition that stores the group has to be in the transaction first.
-    pub fn commit_offsets(
+    pub(crate) fn commit_offsets(
         &mut self,
         cx: &mut Context,
         replicas: &Replicas,

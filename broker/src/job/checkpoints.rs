@@ -34,13 +34,13 @@ pub(crate) fn topic_tag(id: TopicId) -> i64 {
 
 impl CheckpointEntry {
     /// The offset after the last record that the checkpoints know of.
-    pub fn next_offset(&self) -> i64 {
+    pub(crate) fn next_offset(&self) -> i64 {
         self.recovery_point.max(self.high_watermark)
     }
 
     /// Whether a log of this topic has had records. After a crash, an entry may be that of a deleted topic of the same
     /// name.
-    pub fn proves_records(&self, topic_id: TopicId, is_clean: bool) -> bool {
+    pub(crate) fn proves_records(&self, topic_id: TopicId, is_clean: bool) -> bool {
         self.next_offset() > 0 && (self.topic == topic_tag(topic_id) || (self.topic == 0 && is_clean))
     }
 }

@@ -74,7 +74,7 @@ fn may_be_long(code: ErrorCode) -> bool {
 
 impl LegacyRead {
     /// Whether the conversion is quick and needs no disk.
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         let length = |part: &LegacyPartition| match &part.read {
             LogRead::Ready(extents) => Some(extents.records.len()),
             LogRead::Job(_) => None,
@@ -87,7 +87,7 @@ impl LegacyRead {
     ///
     /// # Errors
     /// A short conversion has failed. This is the same read, to be tried again among the long ones.
-    pub fn convert(
+    pub(crate) fn convert(
         self,
         faults: &mut Vec<(LogKey, ReadFault)>,
     ) -> Result<Vec<(usize, Converted)>, LegacyRead> {

@@ -92,7 +92,7 @@ pub(crate) enum Done {
 
 impl Work {
     /// The job that does this for a log in the directory of `io_queue`.
-    pub fn on(self, io_queue: IoQueueId, key: LogKey) -> Job {
+    pub(crate) fn on(self, io_queue: IoQueueId, key: LogKey) -> Job {
         Job::Damage(Box::new(DamageJob {
             io_queue,
             key,

@@ -32,7 +32,7 @@ pub(crate) enum DeliveryTime {
 impl DeliveryTime {
     /// Reads a header of a record with this timestamp. Returns `None` if the header is about something else, or
     /// is null, which is how a producer says that the record has no delay.
-    pub fn of_header(name: &str, value: Option<&[u8]>, timestamp_ms: i64) -> Option<DeliveryTime> {
+    pub(crate) fn of_header(name: &str, value: Option<&[u8]>, timestamp_ms: i64) -> Option<DeliveryTime> {
         let (prefix, kind) = name.split_at_checked(HEADER_PREFIX.len())?;
         if !prefix.eq_ignore_ascii_case(HEADER_PREFIX) {
             return None;
@@ -67,7 +67,7 @@ impl DeliveryTime {
     }
 
     /// When the record is due. With an invalid time, it never is.
-    pub fn due_ms(self) -> i64 {
+    pub(crate) fn due_ms(self) -> i64 {
         match self {
             DeliveryTime::Exact(due_ms)
             | DeliveryTime::Ambiguous(due_ms)
@@ -77,7 +77,7 @@ impl DeliveryTime {
     }
 
     /// What is wrong with the header, and what follows from that.
-    pub fn problem(self) -> Option<&'static str> {
+    pub(crate) fn problem(self) -> Option<&'static str> {
         match self {
             DeliveryTime::Exact(_) => None,
             DeliveryTime::Ambiguous(_) => Some(

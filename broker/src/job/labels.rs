@@ -227,7 +227,7 @@ fn quoted(bytes: &[u8]) -> String {
 impl Label {
     /// Whether retention may delete the record before it is due. No retention would be long enough for an invalid time,
     /// which is reported as such.
-    pub fn is_due_after(&self, retention_ms: u64) -> bool {
+    pub(crate) fn is_due_after(&self, retention_ms: u64) -> bool {
         let times = self
             .due_ms
             .zip(self.timestamp_ms)

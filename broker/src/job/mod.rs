@@ -23,8 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use backup::{BackupDone, BackupJob};
-pub use checkpoints::WriteCheckpoints;
-pub(crate) use checkpoints::{CheckpointEntry, LogName, topic_tag};
+pub(crate) use checkpoints::{CheckpointEntry, LogName, WriteCheckpoints, topic_tag};
 use convert::{Converted, LegacyRead};
 use damage::{DamageDone, DamageJob};
 use dead_letters::{DeadLettersDone, WriteDeadLetters};
@@ -39,7 +38,7 @@ use klamm_storage::{
 };
 use labels::{LabelsDone, ReadLabels};
 use moves::{MoveDone, MoveJob};
-pub use open::{OpenDone, OpenLog};
+pub(crate) use open::{OpenDone, OpenLog};
 use pattern::{MatchTopics, Matched};
 use prepare::{Preparation, PreparedBatch, UnpreparedBatch};
 use report::{ReadReport, ReportDone};
@@ -318,14 +317,14 @@ impl PrepareDone {
 
     /// The schemas that have to be registered. Before the state machine gets the result, the schema registry must be
     /// asked about them.
-    pub fn schemas(&self) -> Vec<SchemaUse> {
+    pub(crate) fn schemas(&self) -> Vec<SchemaUse> {
         let schemas = self.prepared.iter().flat_map(|one| &one.schemas);
         schemas.cloned().collect()
     }
 
     /// Refuses batches whose schemas the registry does not have: for each of [`Self::schemas`], in the same order, the
     /// reason or `None`. An error means that the registry gave no response: the producer will try again.
-    pub fn validate(&mut self, verdicts: Result<Vec<Option<String>>, String>) {
+    pub(crate) fn validate(&mut self, verdicts: Result<Vec<Option<String>>, String>) {
         let (verdicts, failure) = match verdicts {
             Ok(verdicts) => (verdicts, None),
             Err(failure) => (Vec::new(), Some(failure)),
@@ -379,7 +378,7 @@ impl JobDone {
     }
 
     /// Notes how long the job took, for the figures about old clients.
-    pub fn set_took_us(&mut self, us: u64) {
+    pub(crate) fn set_took_us(&mut self, us: u64) {
         match self {
             JobDone::Prepared(done) => done.took_us += us,
             JobDone::Converted(done) => done.took_us = us,
@@ -495,7 +494,7 @@ pub(crate) struct FoundOffset {
 }
 
 impl FoundOffset {
-    pub const NOTHING: FoundOffset = FoundOffset {
+    pub(crate) const NOTHING: FoundOffset = FoundOffset {
         timestamp_ms: -1,
         offset: -1,
         leader_epoch: -1,
@@ -618,7 +617,7 @@ impl Job {
     /// # Errors
     /// The rest of the job. That is no failure.
     #[allow(clippy::result_large_err, reason = "the rest is as large as the whole")]
-    pub fn run_part(self, fs: &Arc<dyn Fs>) -> Result<JobDone, Job> {
+    pub(crate) fn run_part(self, fs: &Arc<dyn Fs>) -> Result<JobDone, Job> {
         Ok(match self {
             Job::OpenLog(job) => {
                 let (key, io_queue) = (job.key, job.io_queue);
@@ -788,7 +787,7 @@ impl Job {
     }
 
     /// Notes how long a part took.
-    pub fn add_took_us(&mut self, us: u64) {
+    pub(crate) fn add_took_us(&mut self, us: u64) {
         if let Job::Prepare(job) = self {
             job.took_us += us;
         }

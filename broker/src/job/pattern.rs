@@ -42,7 +42,7 @@ impl Pattern {
     ///
     /// # Errors
     /// It is invalid or too large.
-    pub fn new(text: &str) -> Result<Pattern, PatternError> {
+    pub(crate) fn new(text: &str) -> Result<Pattern, PatternError> {
         // Ignoring case in all of Unicode takes some 9 ms for each wide class.
         let is_unicode = !flags(text).any(|flag| flag == 'i');
         Pattern::parse(text, is_unicode, 1)
@@ -52,7 +52,7 @@ impl Pattern {
     ///
     /// # Errors
     /// It is invalid or too large.
-    pub fn small(text: &str) -> Result<Pattern, PatternError> {
+    pub(crate) fn small(text: &str) -> Result<Pattern, PatternError> {
         if text.len() > SMALL_TEXT_BYTES {
             return Err(format!("a pattern may have at most {SMALL_TEXT_BYTES} bytes").into());
         }
@@ -98,7 +98,7 @@ impl Pattern {
     ///
     /// # Errors
     /// The search would take too long.
-    pub fn matches(&mut self, id: &str) -> Result<bool, MatchError> {
+    pub(crate) fn matches(&mut self, id: &str) -> Result<bool, MatchError> {
         let input = Input::new(id).anchored(Anchored::Yes);
         let found = self.automaton.try_search_fwd(&mut self.cache, &input)?;
         Ok(found.is_some())
@@ -130,7 +130,7 @@ fn flags(text: &str) -> impl Iterator<Item = char> {
 
 /// Regular expressions of a group that have to be matched with all topic names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicSearch {
+pub(crate) struct TopicSearch {
     /// The group.
     pub group: Str,
     /// When it asked, in [`Now::elapsed_ms`](crate::Now::elapsed_ms). The group only uses the response to its latest
@@ -143,7 +143,7 @@ pub struct TopicSearch {
 }
 
 /// An expression and the names of the topics that it matches, sorted.
-pub type Matched = (Str, Vec<Str>);
+pub(crate) type Matched = (Str, Vec<Str>);
 
 /// A job that matches a group's regular expressions with all topic names.
 pub struct MatchTopics {

@@ -61,7 +61,7 @@ pub(crate) struct PreparedBatch {
 impl TopicRules {
     /// What the topic requires of a batch; `None` if it can be appended unchanged. `trusts`: compressed records need
     /// not be checked.
-    pub fn of(
+    pub(crate) fn of(
         config: &TopicConfig,
         topic: &Str,
         produced: &ProducedRecords,
@@ -97,7 +97,7 @@ impl TopicRules {
 
 impl PreparedBatch {
     /// The batch. One whose schemas the schema registry was not asked about is refused.
-    pub fn into_validated(self) -> Result<ValidatedBatch, BatchRejection> {
+    pub(crate) fn into_validated(self) -> Result<ValidatedBatch, BatchRejection> {
         match self.schemas.into_iter().next() {
             None => self.batch,
             Some(unknown) => {
@@ -139,7 +139,7 @@ enum BatchWork {
 }
 
 impl Preparation {
-    pub fn new(batches: Vec<UnpreparedBatch>) -> Preparation {
+    pub(crate) fn new(batches: Vec<UnpreparedBatch>) -> Preparation {
         let size = |one: &UnpreparedBatch| match &one.produced {
             ProducedRecords::Batch(ValidatedBatch { batch, .. }) | ProducedRecords::Unread(batch) => {
                 batch.size()
@@ -158,7 +158,7 @@ impl Preparation {
     }
 
     /// Works on the batches for a while. Returns whether all are done.
-    pub fn step(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let was_bulky = self.is_bulky;
         // A short batch is done in one step, so that it never waits with memory.
         loop {
@@ -172,7 +172,7 @@ impl Preparation {
     }
 
     /// About the memory that the current batch holds until the next step.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         match &self.current {
             None => 0,
             Some((_, BatchWork::Inspection(inspection))) => BEGUN_BYTES + inspection.memory_bytes(),
@@ -184,7 +184,7 @@ impl Preparation {
     }
 
     /// Frees that memory. The current batch begins again, as a bulky one.
-    pub fn set_aside(&mut self) {
+    pub(crate) fn set_aside(&mut self) {
         if let Some((current, _)) = self.current.take() {
             self.begin_again(current);
         }

@@ -21,7 +21,7 @@ use klamm_protocol::record::{Compression, InflateError};
 use crate::RequestId;
 
 /// Most values that are kept of one report.
-pub const SAMPLES_MAX: usize = 200;
+pub(crate) const SAMPLES_MAX: usize = 200;
 
 /// Most bytes of a metric's name, and of its attributes. Values with longer ones are left out.
 const TEXT_MAX: usize = 250;
@@ -42,7 +42,7 @@ pub struct ReportDone {
 }
 
 /// Values by the metric's name and attributes: `topic=orders,partition=0`, empty without any.
-pub type Samples = BTreeMap<(Box<str>, Box<str>), Sample>;
+pub(crate) type Samples = BTreeMap<(Box<str>, Box<str>), Sample>;
 
 /// One value.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -64,7 +64,7 @@ pub struct SchemaUse {
 
 impl SchemaRules {
     /// The rules of a topic; `None` if it accepts any records.
-    pub fn of(config: &TopicConfig, topic: &Str) -> Option<SchemaRules> {
+    pub(crate) fn of(config: &TopicConfig, topic: &Str) -> Option<SchemaRules> {
         let (key, value) = (config.key_schemas, config.value_schemas);
         (key.is_some() || value.is_some()).then(|| SchemaRules {
             topic: topic.clone(),
@@ -106,7 +106,7 @@ pub(super) struct SchemaSearch {
 
 impl SchemaSearch {
     /// Starts with a batch that was checked. Its records are inflated again, up to this size.
-    pub fn new(
+    pub(crate) fn new(
         inspected: ValidatedBatch,
         rules: SchemaRules,
         limit_bytes: usize,
@@ -121,7 +121,7 @@ impl SchemaSearch {
     }
 
     /// Reads about `most_bytes` more; returns whether that was all.
-    pub fn step(&mut self, most_bytes: usize) -> Result<bool, BatchRejection> {
+    pub(crate) fn step(&mut self, most_bytes: usize) -> Result<bool, BatchRejection> {
         let mut read = 0;
         while read < most_bytes {
             let Some(record) = self.records.next() else {
@@ -167,7 +167,7 @@ impl SchemaSearch {
     }
 
     /// The batch, and the schemas that have to be registered.
-    pub fn finish(self) -> (ValidatedBatch, Vec<SchemaUse>) {
+    pub(crate) fn finish(self) -> (ValidatedBatch, Vec<SchemaUse>) {
         let rules = &self.rules;
         let uses = self.found.into_iter().filter_map(|((is_key, schema), records)| {
             Some(SchemaUse {

@@ -43,17 +43,17 @@ pub(super) struct InflateBudget {
 }
 
 impl InflateBudget {
-    pub const FULL: InflateBudget = InflateBudget {
+    pub(crate) const FULL: InflateBudget = InflateBudget {
         records: 2_000,
         bytes: 16 << 20,
     };
 
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.records <= 0 || self.bytes == 0
     }
 
     /// Spends one record, and about its inflated size.
-    pub fn charge(&mut self, record: &Record) {
+    pub(crate) fn charge(&mut self, record: &Record) {
         // Each header also has two lengths of at least a byte, so even empty headers cost something.
         let names = record.headers.iter().map(|(name, _)| name.len() + 2);
         let values = record.headers.iter().map(|(_, value)| value);
@@ -62,7 +62,7 @@ impl InflateBudget {
         self.records -= 1;
     }
 
-    pub fn charge_bytes(&mut self, bytes: usize) {
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 }
@@ -77,7 +77,7 @@ pub(crate) struct ShareBatches {
 
 impl ShareBatches {
     /// Splits what a read from `from` has returned into batches. It stops at an incomplete one, or after `BATCHES_MAX`.
-    pub fn new(from: i64, records: &Records) -> ShareBatches {
+    pub(crate) fn new(from: i64, records: &Records) -> ShareBatches {
         let mut rest = records.to_bytes();
         let mut batches = Vec::new();
         while batches.len() < BATCHES_MAX
@@ -91,12 +91,12 @@ impl ShareBatches {
     }
 
     /// The offset after the last batch; `None` if there is no batch.
-    pub fn end(&self) -> Option<i64> {
+    pub(crate) fn end(&self) -> Option<i64> {
         self.batches.last().map(|(header, _)| end_of(header))
     }
 
     /// Whether [`ShareBatches::classify`] needs the result of [`ShareBatches::find_gaps`].
-    pub fn has_gaps(&self) -> bool {
+    pub(crate) fn has_gaps(&self) -> bool {
         self.batches.iter().any(|(header, _)| has_gaps(header))
     }
 
@@ -138,7 +138,11 @@ impl ShareBatches {
     }
 
     /// Says which offsets have records for the group, up to the first one for which that is unknown.
-    pub fn classify(&self, mut aborted: Vec<AbortedTransaction>, gaps: &RecordGaps) -> Vec<FetchedBatch> {
+    pub(crate) fn classify(
+        &self,
+        mut aborted: Vec<AbortedTransaction>,
+        gaps: &RecordGaps,
+    ) -> Vec<FetchedBatch> {
         aborted.sort_by_key(|transaction| transaction.first_offset);
         let mut aborted = aborted.into_iter().peekable();
         // The producers that are inside an aborted transaction at the current batch. A marker ends it.
@@ -170,7 +174,7 @@ impl ShareBatches {
     }
 
     /// The batches for whose offsets `is_wanted` holds.
-    pub fn select(&self, is_wanted: impl Fn(Range<i64>) -> bool) -> Records {
+    pub(crate) fn select(&self, is_wanted: impl Fn(Range<i64>) -> bool) -> Records {
         let batches = self.batches.iter();
         let wanted = batches.filter(|(header, _)| is_wanted(header.base_offset..end_of(header)));
         Records::from_parts(wanted.map(|(_, bytes)| bytes.clone()).collect())

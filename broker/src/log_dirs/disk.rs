@@ -114,7 +114,7 @@ pub(crate) struct DiscoveredLog {
 
 impl SpaceState {
     /// Whether producers may write.
-    pub fn has_space(self) -> bool {
+    pub(crate) fn has_space(self) -> bool {
         matches!(self, SpaceState::Enough { .. })
     }
 
@@ -130,7 +130,7 @@ impl SpaceState {
 
 impl Disk {
     /// Its stray logs, if it has any.
-    pub fn strays(&self) -> Option<StrayMetrics> {
+    pub(crate) fn strays(&self) -> Option<StrayMetrics> {
         let dir = self.working_dir().filter(|dir| dir.stray_count() > 0)?;
         Some(StrayMetrics {
             path: self.path.clone(),
@@ -140,7 +140,7 @@ impl Disk {
     }
 
     /// A directory with the contents of its checkpoints, and the names of the logs in it.
-    pub fn new(
+    pub(crate) fn new(
         io_queue: IoQueueId,
         path: PathBuf,
         dir: Option<LogDir>,
@@ -186,12 +186,12 @@ impl Disk {
     }
 
     /// The id of the directory; `None` if its disk failed at the start.
-    pub fn id(&self) -> Option<Uuid> {
+    pub(crate) fn id(&self) -> Option<Uuid> {
         self.dir.as_ref().map(|dir| dir.identity().directory_id)
     }
 
     /// The directory, unless it has failed.
-    pub fn working_dir(&self) -> Option<Arc<LogDir>> {
+    pub(crate) fn working_dir(&self) -> Option<Arc<LogDir>> {
         self.dir.clone().filter(|_| !self.failed)
     }
 
@@ -207,7 +207,7 @@ impl Disk {
     }
 
     /// Adds a log that was found, whether or not a topic owns it.
-    pub fn found(&mut self, log: &FoundLog) {
+    pub(crate) fn found(&mut self, log: &FoundLog) {
         self.unclaimed.insert((log.topic.clone(), log.partition));
     }
 

@@ -19,6 +19,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use disk::RemovedLog;
+pub use disk::StrayMetrics;
+pub(crate) use disk::{DiscoveredLog, Disk, SpaceState};
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::{Str, Uuid};
 use klamm_storage::log_dir::moves::InterruptedMoves;
@@ -26,16 +29,12 @@ use klamm_storage::log_dir::run::BrokerRun;
 use klamm_storage::log_dir::{FoundLog, LogDir};
 use klamm_storage::sys::shortage;
 use klamm_storage::{IoCompletion, Log, LogKey};
-
-pub use disk::StrayMetrics;
-pub(crate) use disk::{DiscoveredLog, Disk, SpaceState};
 pub(crate) use progress::IoQueueWatch;
 
 use crate::IoQueueId;
 use crate::context::{Context, Notification};
 use crate::event::Effect;
 use crate::job::{CheckpointEntry, Job, LogName, OpenLog, RemoveLog, WriteCheckpoints};
-use disk::RemovedLog;
 
 /// Logged once when a directory becomes full.
 pub(crate) const NO_SPACE: &str =
@@ -82,7 +81,7 @@ pub(crate) struct LogLocation {
 }
 
 impl LogDirs {
-    pub fn new(
+    pub(crate) fn new(
         disks: Vec<Disk>,
         found: BTreeMap<LogName, DiscoveredLog>,
         duplicates: BTreeMap<LogName, Vec<DiscoveredLog>>,
@@ -108,15 +107,15 @@ impl LogDirs {
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Disk> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Disk> {
         self.disks.iter()
     }
 
-    pub fn get(&self, io_queue: IoQueueId) -> Option<&Disk> {
+    pub(crate) fn get(&self, io_queue: IoQueueId) -> Option<&Disk> {
         self.disks.iter().find(|disk| disk.io_queue == io_queue)
     }
 
-    pub fn disk(&mut self, io_queue: IoQueueId) -> &mut Disk {
+    pub(crate) fn disk(&mut self, io_queue: IoQueueId) -> &mut Disk {
         self.disks
             .iter_mut()
             .find(|disk| disk.io_queue == io_queue)
@@ -124,20 +123,20 @@ impl LogDirs {
     }
 
     /// The ids of the directories that this broker has or had.
-    pub fn ids(&self) -> Vec<Uuid> {
+    pub(crate) fn ids(&self) -> Vec<Uuid> {
         let dirs = self.disks.iter().filter_map(|disk| disk.dir.as_ref());
         let ids = dirs.map(|dir| dir.identity().directory_id);
         ids.chain(self.lost.iter().copied()).collect()
     }
 
     /// The cluster that the directories belonged to when this broker started.
-    pub fn cluster_id(&self) -> Option<&str> {
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
         let mut dirs = self.disks.iter().filter_map(|disk| disk.dir.as_ref());
         dirs.find_map(|dir| dir.identity().cluster_id.as_deref())
     }
 
     /// The ids of the directories that have failed since the start.
-    pub fn failed_ids(&self) -> Vec<Uuid> {
+    pub(crate) fn failed_ids(&self) -> Vec<Uuid> {
         let failed = self.disks.iter().filter(|disk| disk.failed);
         let dirs = failed.filter_map(|disk| disk.dir.as_ref());
         dirs.map(|dir| dir.identity().directory_id).collect()
@@ -150,18 +149,18 @@ impl LogDirs {
     }
 
     /// Whether the previous shutdown was unclean: then the ends of logs may be missing.
-    pub fn was_unclean(&self, io_queue: IoQueueId) -> bool {
+    pub(crate) fn was_unclean(&self, io_queue: IoQueueId) -> bool {
         let dir = self.get(io_queue).and_then(|disk| disk.dir.as_ref());
         dir.is_some_and(|dir| dir.clean_epoch().is_none())
     }
 
     /// Whether producers may write to a directory.
-    pub fn has_space(&self, io_queue: IoQueueId) -> bool {
+    pub(crate) fn has_space(&self, io_queue: IoQueueId) -> bool {
         self.get(io_queue).is_none_or(|disk| disk.space_state.has_space())
     }
 
     /// Called at startup with the ids of the directories that the metadata has for this broker.
-    pub fn expect(&mut self, ids: &[Uuid]) {
+    pub(crate) fn expect(&mut self, ids: &[Uuid]) {
         let here = self.ids();
         for id in ids.iter().filter(|id| !here.contains(id)) {
             tracing::warn!(
@@ -176,13 +175,13 @@ impl LogDirs {
     }
 
     /// Called once every log that the metadata assigns to this broker at startup has a directory.
-    pub fn started(&mut self) {
+    pub(crate) fn started(&mut self) {
         self.some_are_missing = false;
         self.forget_missing();
     }
 
     /// Writes the cluster's id into the directories that lack it.
-    pub fn identify(&self, cx: &mut Context) {
+    pub(crate) fn identify(&self, cx: &mut Context) {
         let cluster_id = cx.image.cluster_id.to_string();
         for disk in &self.disks {
             if let Some(dir) = &disk.dir
@@ -195,7 +194,7 @@ impl LogDirs {
 
     /// Called when the broker is registered, and so knows all its topics. Logs that no topic owns are set aside as
     /// strays.
-    pub fn on_registered(&mut self, cx: &mut Context) {
+    pub(crate) fn on_registered(&mut self, cx: &mut Context) {
         self.identify(cx);
         let unknown = std::mem::take(&mut self.found).into_values();
         let duplicates = std::mem::take(&mut self.duplicates).into_values().flatten();
@@ -214,7 +213,7 @@ impl LogDirs {
     ///
     /// # Errors
     /// The I/O queue of its directory if that has failed, or that of the metadata log if no directory can take it.
-    pub fn locate(
+    pub(crate) fn locate(
         &mut self,
         cx: &Context,
         topic_id: TopicId,
@@ -273,18 +272,18 @@ impl LogDirs {
     }
 
     /// Whether a directory has failed, or is missing.
-    pub fn is_any_offline(&self) -> bool {
+    pub(crate) fn is_any_offline(&self) -> bool {
         !self.lost.is_empty() || self.disks.iter().any(|disk| disk.failed)
     }
 
     /// Decrements the number of partitions in a directory.
-    pub fn remove_partition(&mut self, io_queue: IoQueueId) {
+    pub(crate) fn remove_partition(&mut self, io_queue: IoQueueId) {
         self.disk(io_queue).partitions -= 1;
     }
 
     /// Has a job open a log. `fresh`: the log does not exist yet, and is created once nothing is left of an older log
     /// of its name.
-    pub fn open(&mut self, cx: &mut Context, fresh: bool, job: OpenLog) {
+    pub(crate) fn open(&mut self, cx: &mut Context, fresh: bool, job: OpenLog) {
         let io_queue = job.io_queue;
         if fresh && self.disk(io_queue).in_transit.remove(&job.name) {
             self.withdraw(io_queue, &job.name);
@@ -318,7 +317,7 @@ impl LogDirs {
 
     /// A job has opened a log, or failed to. An open log provides its own checkpoint entries. For one that could not be
     /// opened, the old entries stay: even if the log is damaged, they say how much of it was durable.
-    pub fn opened(&mut self, io_queue: IoQueueId, name: &LogName, is_open: bool) {
+    pub(crate) fn opened(&mut self, io_queue: IoQueueId, name: &LogName, is_open: bool) {
         let disk = self.disk(io_queue);
         disk.taken.remove(name);
         if is_open {
@@ -327,22 +326,22 @@ impl LogDirs {
     }
 
     /// Called when a log goes out of service. Keeps its entries in the checkpoints.
-    pub fn closed(&mut self, io_queue: IoQueueId, name: LogName, points: CheckpointEntry) {
+    pub(crate) fn closed(&mut self, io_queue: IoQueueId, name: LogName, points: CheckpointEntry) {
         Arc::make_mut(&mut self.disk(io_queue).unopened).insert(name, points);
     }
 
     /// The checkpoint entries of a log that is not open.
-    pub fn checkpoint_entry_of(&mut self, io_queue: IoQueueId, name: &LogName) -> CheckpointEntry {
+    pub(crate) fn checkpoint_entry_of(&mut self, io_queue: IoQueueId, name: &LogName) -> CheckpointEntry {
         self.disk(io_queue).points(name)
     }
 
     /// No log of this name is created before [`LogDirs::delete_unopened`] has removed the present one.
-    pub fn keep_name(&mut self, io_queue: IoQueueId, name: LogName) {
+    pub(crate) fn keep_name(&mut self, io_queue: IoQueueId, name: LogName) {
         self.disk(io_queue).taken.insert(name);
     }
 
     /// Takes the logs that waited to be created in a directory that has failed.
-    pub fn take_held(&mut self, io_queue: IoQueueId) -> Vec<LogKey> {
+    pub(crate) fn take_held(&mut self, io_queue: IoQueueId) -> Vec<LogKey> {
         let held = std::mem::take(&mut self.disk(io_queue).held);
         held.into_iter().map(|job| job.key).collect()
     }
@@ -350,13 +349,13 @@ impl LogDirs {
     // ---- removing logs
 
     /// Frees a reserved name in a directory for a new log.
-    pub fn release(&mut self, cx: &mut Context, io_queue: IoQueueId, name: &LogName) {
+    pub(crate) fn release(&mut self, cx: &mut Context, io_queue: IoQueueId, name: &LogName) {
         self.disk(io_queue).taken.remove(name);
         self.release_held(cx, io_queue);
     }
 
     /// Removes a log and its files. Until its I/O queue is done, its completions go to [`LogDirs::on_io_completion`].
-    pub fn delete(
+    pub(crate) fn delete(
         &mut self,
         cx: &mut Context,
         key: LogKey,
@@ -374,12 +373,12 @@ impl LogDirs {
     }
 
     /// Whether the I/O queue still works on the removal of a partition's log.
-    pub fn is_removing(&self, key: LogKey) -> bool {
+    pub(crate) fn is_removing(&self, key: LogKey) -> bool {
         self.removing.contains_key(&key)
     }
 
     /// Handles an I/O completion for a log that is being removed. Returns any other completion to the caller.
-    pub fn on_io_completion(&mut self, cx: &mut Context, done: IoCompletion) -> Option<IoCompletion> {
+    pub(crate) fn on_io_completion(&mut self, cx: &mut Context, done: IoCompletion) -> Option<IoCompletion> {
         let key = done.key();
         let Some(mut removing) = self.removing.remove(&key) else {
             return Some(done);
@@ -403,7 +402,13 @@ impl LogDirs {
     }
 
     /// Removes the files of a log that is not open, because it is damaged or there was no space to open it.
-    pub fn delete_unopened(&mut self, cx: &mut Context, key: LogKey, io_queue: IoQueueId, name: LogName) {
+    pub(crate) fn delete_unopened(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        io_queue: IoQueueId,
+        name: LogName,
+    ) {
         let disk = self.disk(io_queue);
         disk.postponed.retain(|job| job.key != key);
         if let Some(dir) = disk.working_dir() {
@@ -420,7 +425,7 @@ impl LogDirs {
     }
 
     /// Handles the result of removing the files of a log that was not open.
-    pub fn on_log_removed(
+    pub(crate) fn on_log_removed(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,
@@ -432,7 +437,7 @@ impl LogDirs {
     }
 
     /// Handles the result of setting aside a log that no topic owns.
-    pub fn on_put_aside(
+    pub(crate) fn on_put_aside(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,
@@ -456,19 +461,19 @@ impl LogDirs {
     // ---- checkpoints
 
     /// Directories whose checkpoints are not being written.
-    pub fn idle(&self) -> Vec<IoQueueId> {
+    pub(crate) fn idle(&self) -> Vec<IoQueueId> {
         let idle = self.disks.iter().filter(|disk| !disk.failed && !disk.writing);
         idle.map(|disk| disk.io_queue).collect()
     }
 
     /// Whether no checkpoints are being written.
-    pub fn all_idle(&self) -> bool {
+    pub(crate) fn all_idle(&self) -> bool {
         self.disks.iter().all(|disk| disk.failed || !disk.writing)
     }
 
     /// Writes the checkpoints of a directory. `open` has the entries of its open logs. `bounded` has the logs that wait
     /// for their recovery point to be written.
-    pub fn write_checkpoints(
+    pub(crate) fn write_checkpoints(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,
@@ -505,7 +510,7 @@ impl LogDirs {
 
     /// Handles the result of writing the checkpoints. Returns the logs that waited for them, with their recovery
     /// points.
-    pub fn on_checkpointed(
+    pub(crate) fn on_checkpointed(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,
@@ -531,7 +536,7 @@ impl LogDirs {
     // ---- faults
 
     /// Handles the result of a job that nothing waits for.
-    pub fn on_result(&mut self, cx: &mut Context, io_queue: IoQueueId, result: io::Result<()>) {
+    pub(crate) fn on_result(&mut self, cx: &mut Context, io_queue: IoQueueId, result: io::Result<()>) {
         if let Err(error) = result {
             self.on_error(cx, io_queue, &error);
         }
@@ -539,7 +544,7 @@ impl LogDirs {
 
     /// Handles a failed operation on a log directory. A lack of space or of file descriptors does not count as a disk
     /// failure.
-    pub fn on_error(&mut self, cx: &mut Context, io_queue: IoQueueId, error: &io::Error) {
+    pub(crate) fn on_error(&mut self, cx: &mut Context, io_queue: IoQueueId, error: &io::Error) {
         match shortage(error) {
             Some(shortage) => self.on_shortage(cx, io_queue, shortage),
             None => self.fail(cx, io_queue, &error.to_string()),
@@ -549,7 +554,7 @@ impl LogDirs {
     /// Takes a directory out of service after a disk error. The others go on.
     ///
     /// The process ends if the directory of the metadata log fails, or the last log directory.
-    pub fn fail(&mut self, cx: &mut Context, io_queue: IoQueueId, reason: &str) {
+    pub(crate) fn fail(&mut self, cx: &mut Context, io_queue: IoQueueId, reason: &str) {
         let disk = self.disk(io_queue);
         if std::mem::replace(&mut disk.failed, true) {
             return;
@@ -572,7 +577,7 @@ impl LogDirs {
     }
 
     /// The I/O queue of the directory that holds the metadata log, if that is one of the log directories.
-    pub fn io_queue_of(&self, path: &Path) -> Option<IoQueueId> {
+    pub(crate) fn io_queue_of(&self, path: &Path) -> Option<IoQueueId> {
         let disk = self.disks.iter().find(|disk| disk.path == path);
         disk.map(|disk| disk.io_queue)
     }

@@ -11,7 +11,7 @@ use crate::log_dirs::{Disk, LogDirs};
 
 impl Disk {
     /// Whether the directory gets no more partitions (KIP-1066).
-    pub fn is_cordoned(&self, cx: &Context) -> bool {
+    pub(crate) fn is_cordoned(&self, cx: &Context) -> bool {
         cx.config.cordoned_log_dirs.contains(&self.path) && cx.image.has_cordons()
     }
 }
@@ -19,7 +19,7 @@ impl Disk {
 impl LogDirs {
     /// Records the preferred directory for a partition that this broker does not have yet. A restart forgets it, as in
     /// Kafka.
-    pub fn prefer_dir(&mut self, name: LogName, io_queue: IoQueueId) {
+    pub(crate) fn prefer_dir(&mut self, name: LogName, io_queue: IoQueueId) {
         if self.preferred_dirs.len() >= DIRECTORY_WISHES_MAX && !self.preferred_dirs.contains_key(&name) {
             self.preferred_dirs.pop_first();
         }
@@ -56,37 +56,37 @@ impl LogDirs {
     }
 
     /// Takes the unfinished copies that were found at startup.
-    pub fn take_copies(&mut self) -> Vec<FoundLog> {
+    pub(crate) fn take_copies(&mut self) -> Vec<FoundLog> {
         std::mem::take(&mut self.copies)
     }
 
     /// Moves a partition from one directory's count to the other's.
-    pub fn count_moved(&mut self, from: IoQueueId, to: IoQueueId) {
+    pub(crate) fn count_moved(&mut self, from: IoQueueId, to: IoQueueId) {
         self.remove_partition(from);
         self.disk(to).partitions += 1;
     }
 
     /// Whether no other log of this name is in a directory, or on its way in or out.
-    pub fn is_vacant(&self, io_queue: IoQueueId, name: &LogName) -> bool {
+    pub(crate) fn is_vacant(&self, io_queue: IoQueueId, name: &LogName) -> bool {
         self.get(io_queue).is_some_and(|disk| disk.is_vacant(name))
     }
 
     /// Puts the entries of a log that is about to arrive into the checkpoints. Without them, a start right after the
     /// move would bring back deleted records, and take damage for a torn write.
-    pub fn announce(&mut self, io_queue: IoQueueId, name: &LogName, points: CheckpointEntry) {
+    pub(crate) fn announce(&mut self, io_queue: IoQueueId, name: &LogName, points: CheckpointEntry) {
         self.closed(io_queue, name.clone(), points);
         self.disk(io_queue).stale.insert(name.clone());
         self.disk(io_queue).in_transit.remove(name);
     }
 
     /// Keeps the entries of a log whose switch has failed: its source may become the log again.
-    pub fn keep_in_transit(&mut self, io_queue: IoQueueId, name: &LogName, points: CheckpointEntry) {
+    pub(crate) fn keep_in_transit(&mut self, io_queue: IoQueueId, name: &LogName, points: CheckpointEntry) {
         self.closed(io_queue, name.clone(), points);
         self.disk(io_queue).in_transit.insert(name.clone());
     }
 
     /// Whether the announced entries are on the disk. If not, asks for that.
-    pub fn is_announced(&mut self, cx: &mut Context, io_queue: IoQueueId, name: &LogName) -> bool {
+    pub(crate) fn is_announced(&mut self, cx: &mut Context, io_queue: IoQueueId, name: &LogName) -> bool {
         let disk = self.disk(io_queue);
         if !disk.writing && !disk.starved && !disk.is_free(name) && disk.is_vacant(name) {
             cx.notify(Notification::CheckpointNeeded(io_queue));
@@ -95,14 +95,14 @@ impl LogDirs {
     }
 
     /// Removes the checkpoint entries of a log that has left a directory, or whose move to it was cancelled.
-    pub fn withdraw(&mut self, io_queue: IoQueueId, name: &LogName) {
+    pub(crate) fn withdraw(&mut self, io_queue: IoQueueId, name: &LogName) {
         let disk = self.disk(io_queue);
         disk.forget_checkpoint_entry(name);
         disk.stale.insert(name.clone());
     }
 
     /// No log of this name may be created in a directory until [`LogDirs::release`].
-    pub fn reserve(&mut self, io_queue: IoQueueId, name: &LogName) {
+    pub(crate) fn reserve(&mut self, io_queue: IoQueueId, name: &LogName) {
         self.disk(io_queue).taken.insert(name.clone());
     }
 }

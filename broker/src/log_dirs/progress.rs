@@ -44,7 +44,7 @@ struct ThreadProgress {
 }
 
 impl IoQueueWatch {
-    pub fn on_jobs(&mut self, jobs: &[IoJob]) {
+    pub(crate) fn on_jobs(&mut self, jobs: &[IoJob]) {
         for job in jobs {
             self.threads[job.thread()].jobs += 1;
             if job.is_append() {
@@ -57,26 +57,26 @@ impl IoQueueWatch {
     }
 
     /// The bytes of records that wait for the writer. It is an estimate while appends finish out of order.
-    pub fn unwritten_bytes(&self) -> usize {
+    pub(crate) fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }
 
     /// Whether the flushers have work of this shard, such as a sync.
-    pub fn is_flushing(&self) -> bool {
+    pub(crate) fn is_flushing(&self) -> bool {
         !self.flushing.is_empty()
     }
 
     /// Called when the shard stops taking records for a full disk.
-    pub fn on_full(&mut self) {
+    pub(crate) fn on_full(&mut self) {
         self.admitted_appends = self.threads[WRITER].jobs;
     }
 
     /// Whether records from before that still wait for the writer.
-    pub fn has_admitted_appends(&self) -> bool {
+    pub(crate) fn has_admitted_appends(&self) -> bool {
         self.admitted_appends > 0
     }
 
-    pub fn on_done(&mut self, done: &IoCompletion) {
+    pub(crate) fn on_done(&mut self, done: &IoCompletion) {
         self.admitted_appends = self.admitted_appends.saturating_sub(done.is_append().into());
         self.unwritten_bytes -= self.appends.pop_front_if(|_| done.is_append()).unwrap_or(0);
         if !done.is_append() {
@@ -103,7 +103,7 @@ impl IoQueueWatch {
 
     /// The logs whose flusher job hangs while other jobs finish promptly. That tells them from logs that only wait in
     /// the queue of a slow disk.
-    pub fn overtaken_logs<'a>(
+    pub(crate) fn overtaken_logs<'a>(
         watches: impl Iterator<Item = &'a IoQueueWatch> + Clone,
     ) -> impl Iterator<Item = &'a LogKey> {
         let is_prompt = watches.clone().any(|watch| watch.had_prompt_flush);
@@ -118,7 +118,7 @@ impl IoQueueWatch {
     }
 
     /// Advances the timers of all threads by `passed_ms`.
-    pub fn pass(&mut self, passed_ms: u64) {
+    pub(crate) fn pass(&mut self, passed_ms: u64) {
         self.had_prompt_flush = std::mem::take(&mut self.has_prompt_flush);
         for queue in self.threads.iter_mut().chain(self.flushing.values_mut()) {
             queue.silent_ms += if queue.jobs > 0 { passed_ms } else { 0 };
@@ -128,7 +128,7 @@ impl IoQueueWatch {
 
     /// Whether an I/O queue hangs, according to the monitors of all shards. A flusher counts only if one of its logs
     /// `awaits_syncs`: a sync of many megabytes may take long without any harm.
-    pub fn hangs<'a>(
+    pub(crate) fn hangs<'a>(
         watches: impl Iterator<Item = &'a IoQueueWatch> + Clone,
         awaits_syncs: impl Fn(usize) -> bool,
     ) -> bool {
@@ -148,13 +148,13 @@ pub(super) struct StallState {
 }
 
 impl StallState {
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.until_ms.is_some()
     }
 
     /// Updates the state and logs a change. With `is_known`, nothing is logged: another I/O queue in the same directory
     /// hangs already.
-    pub fn update(&mut self, hangs: bool, now_ms: u64, dir: &std::path::Path, is_known: bool) {
+    pub(crate) fn update(&mut self, hangs: bool, now_ms: u64, dir: &std::path::Path, is_known: bool) {
         let (dir, seconds) = (dir.display(), STALL_MS / 1000);
         if hangs && self.until_ms.replace(now_ms + PROBATION_MS).is_none() && !is_known {
             tracing::error!("the disk of {dir} hangs: it has finished no write or sync for {seconds} s");

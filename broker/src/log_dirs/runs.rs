@@ -13,14 +13,14 @@ use crate::metadata::cluster::is_alone;
 
 impl Disk {
     /// The broker epoch of the previous run, if the directory has lost nothing that this run wrote.
-    pub fn lossless_epoch(&self) -> Option<i64> {
+    pub(crate) fn lossless_epoch(&self) -> Option<i64> {
         let cached = self.previous_run.as_ref().filter(|previous| previous.is_cached);
         let clean = self.dir.as_ref().and_then(|dir| dir.clean_epoch());
         clean.max(cached.map(|previous| previous.run.broker_epoch))
     }
 
     /// Whether the directory has served before, and cannot show that it has kept all writes.
-    pub fn may_have_lost(&self) -> bool {
+    pub(crate) fn may_have_lost(&self) -> bool {
         self.previous_run.is_some() && self.lossless_epoch().is_none()
     }
 }
@@ -48,14 +48,14 @@ impl LogDirs {
     }
 
     /// The broker epoch of the previous run if that has lost nothing, and otherwise -1.
-    pub fn previous_epoch(&self, cx: &Context) -> i64 {
+    pub(crate) fn previous_epoch(&self, cx: &Context) -> i64 {
         let lossless = self.lossless_epoch().filter(|_| !self.has_crashed_alone(cx));
         lossless.unwrap_or(-1)
     }
 
     /// The topics of which a crash has lost no record: those that the previous run synced before acknowledging, or all
     /// after a kill.
-    pub fn synced_run(&self, cx: &Context) -> Option<SyncedRun> {
+    pub(crate) fn synced_run(&self, cx: &Context) -> Option<SyncedRun> {
         if let Some(broker_epoch) = self.lossless_epoch().filter(|_| self.has_crashed_alone(cx)) {
             return Some(SyncedRun {
                 broker_epoch,
@@ -74,23 +74,23 @@ impl LogDirs {
     }
 
     /// Whether these directories have served in a cluster before.
-    pub fn has_run_before(&self) -> bool {
+    pub(crate) fn has_run_before(&self) -> bool {
         self.disks.iter().any(|disk| disk.previous_run.is_some())
     }
 
     /// The current run, as the directories should record it.
-    pub fn run(&self) -> Option<&BrokerRun> {
+    pub(crate) fn run(&self) -> Option<&BrokerRun> {
         self.run.as_ref()
     }
 
     /// Has all directories record this run.
-    pub fn set_run(&mut self, cx: &mut Context, run: BrokerRun) {
+    pub(crate) fn set_run(&mut self, cx: &mut Context, run: BrokerRun) {
         self.run = Some(run);
         self.write_runs(cx);
     }
 
     /// Writes the run into the directories that have another one.
-    pub fn write_runs(&mut self, cx: &mut Context) {
+    pub(crate) fn write_runs(&mut self, cx: &mut Context) {
         let Some(run) = &self.run else { return };
         for disk in &mut self.disks {
             if let Some(dir) = disk.working_dir()
@@ -105,7 +105,12 @@ impl LogDirs {
 
     /// Handles the result of recording the run in a directory. If space or descriptors ran out, the directory's next
     /// check retries.
-    pub fn on_run_written(&mut self, cx: &mut Context, io_queue: IoQueueId, result: std::io::Result<()>) {
+    pub(crate) fn on_run_written(
+        &mut self,
+        cx: &mut Context,
+        io_queue: IoQueueId,
+        result: std::io::Result<()>,
+    ) {
         let disk = self.disk(io_queue);
         disk.is_writing_run = false;
         match result {

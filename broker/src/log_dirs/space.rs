@@ -44,7 +44,7 @@ impl Disk {
 
 impl LogDirs {
     /// Called when an operation in a log directory has run out of disk space or file descriptors.
-    pub fn on_shortage(&mut self, cx: &mut Context, io_queue: IoQueueId, shortage: Shortage) {
+    pub(crate) fn on_shortage(&mut self, cx: &mut Context, io_queue: IoQueueId, shortage: Shortage) {
         match shortage {
             Shortage::DiskSpace => self.on_no_space(cx, io_queue),
             Shortage::Descriptors => self.on_no_descriptors(cx, io_queue),
@@ -89,13 +89,19 @@ impl LogDirs {
     }
 
     /// Records that a log has work to retry once the shortage is over.
-    pub fn retry_later(&mut self, cx: &mut Context, io_queue: IoQueueId, key: LogKey, shortage: Shortage) {
+    pub(crate) fn retry_later(
+        &mut self,
+        cx: &mut Context,
+        io_queue: IoQueueId,
+        key: LogKey,
+        shortage: Shortage,
+    ) {
         self.disk(io_queue).waiting.insert(key);
         self.on_shortage(cx, io_queue, shortage);
     }
 
     /// Whether a new log has to wait for space: what is left of the reserve is for deletions.
-    pub fn refuses_new_logs(&self, io_queue: IoQueueId) -> bool {
+    pub(crate) fn refuses_new_logs(&self, io_queue: IoQueueId) -> bool {
         let space_state = self.get(io_queue).map(|disk| disk.space_state);
         matches!(
             space_state,
@@ -104,14 +110,14 @@ impl LogDirs {
     }
 
     /// Records a log that could not be opened because of a shortage. Returns whether it is the first one.
-    pub fn postpone(&mut self, io_queue: IoQueueId, job: OpenLog) -> bool {
+    pub(crate) fn postpone(&mut self, io_queue: IoQueueId, job: OpenLog) -> bool {
         let postponed = &mut self.disk(io_queue).postponed;
         postponed.push(job);
         postponed.len() == 1
     }
 
     /// Logs that could not be opened, once there is space for them.
-    pub fn take_postponed(&mut self, io_queue: IoQueueId) -> Vec<OpenLog> {
+    pub(crate) fn take_postponed(&mut self, io_queue: IoQueueId) -> Vec<OpenLog> {
         let disk = self.disk(io_queue);
         match disk.space_state.has_space() {
             true => std::mem::take(&mut disk.postponed),
@@ -120,19 +126,19 @@ impl LogDirs {
     }
 
     /// Checks the directories at once.
-    pub fn check_now(&mut self, now_ms: u64) {
+    pub(crate) fn check_now(&mut self, now_ms: u64) {
         self.check_ms = self.check_ms.min(now_ms);
     }
 
     /// When to check the directories next.
-    pub fn next_check_ms(&self) -> u64 {
+    pub(crate) fn next_check_ms(&self) -> u64 {
         self.check_ms
     }
 
     /// Checks that the directories still exist, and whether full ones have space again. Returns the
     /// directories that had a shortage: their failed work has to be retried. `awaits_records` tells whether
     /// records that were admitted before a disk became full still wait for its writers.
-    pub fn check_dirs(
+    pub(crate) fn check_dirs(
         &mut self,
         cx: &mut Context,
         awaits_records: impl Fn(IoQueueId) -> bool,
@@ -202,7 +208,7 @@ impl LogDirs {
 
     /// Handles the result of a directory's check: it has space, is full, or has failed. Returns `Some` if it
     /// has space again, with whether groups and transactions had stopped.
-    pub fn on_dir_checked(
+    pub(crate) fn on_dir_checked(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,
@@ -242,7 +248,7 @@ impl LogDirs {
     }
 
     /// Retries the failed work of logs that are being removed. Returns the other logs with work to retry.
-    pub fn retry(&mut self, cx: &mut Context, io_queue: IoQueueId) -> Vec<LogKey> {
+    pub(crate) fn retry(&mut self, cx: &mut Context, io_queue: IoQueueId) -> Vec<LogKey> {
         let mut others = Vec::new();
         for key in std::mem::take(&mut self.disk(io_queue).waiting) {
             match self.removing.get_mut(&key) {

@@ -8,19 +8,19 @@ use crate::log_dirs::{Disk, LogDirs};
 
 impl Disk {
     /// Whether this disk hangs.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.stall.is_on()
     }
 }
 
 impl LogDirs {
     /// Called when the quorum has found that the metadata log's I/O queue hangs, or has resumed.
-    pub fn on_metadata_stall(&mut self, hangs: bool) {
+    pub(crate) fn on_metadata_stall(&mut self, hangs: bool) {
         self.metadata_hangs = hangs;
     }
 
     /// Updates the stall state of all directories from the I/O queues that hang now.
-    pub fn watch(&mut self, cx: &Context, hung: &[IoQueueId]) {
+    pub(crate) fn watch(&mut self, cx: &Context, hung: &[IoQueueId]) {
         let now_ms = cx.now.elapsed_ms;
         let metadata_dir = &cx.config.metadata_log_dir;
         for disk in &mut self.disks {
@@ -33,19 +33,19 @@ impl LogDirs {
     }
 
     /// Whether this node may not learn of changes, because it cannot write its metadata log.
-    pub fn is_metadata_stalled(&self, cx: &Context) -> bool {
+    pub(crate) fn is_metadata_stalled(&self, cx: &Context) -> bool {
         let is_its = |disk: &Disk| disk.is_stalled() && disk.path == cx.config.metadata_log_dir;
         self.metadata_stall.is_on() || (cx.config.cluster.votes && self.disks.iter().any(is_its))
     }
 
     /// The directories whose replicas block their partitions. If the metadata log hangs, these are all directories.
-    pub fn stalled(&self, cx: &Context) -> impl Iterator<Item = &Disk> {
+    pub(crate) fn stalled(&self, cx: &Context) -> impl Iterator<Item = &Disk> {
         let all = self.is_metadata_stalled(cx);
         self.disks.iter().filter(move |disk| all || disk.is_stalled())
     }
 
     /// The ids of the directories that take no records now: they are full, or hang. Their replicas join no ISR.
-    pub fn blocked_ids(&self, cx: &Context) -> Vec<Uuid> {
+    pub(crate) fn blocked_ids(&self, cx: &Context) -> Vec<Uuid> {
         let mut ids = self.full_ids();
         ids.extend(
             self.stalled(cx)

@@ -25,7 +25,7 @@ impl<K> Default for Backlog<K> {
 
 impl<K: Ord> Backlog<K> {
     /// Adds a request, unless the backlog is full.
-    pub fn admit(&mut self, key: K, bytes: usize) -> bool {
+    pub(crate) fn admit(&mut self, key: K, bytes: usize) -> bool {
         let bytes = bytes.max(BYTES_MIN);
         let has_capacity = self.requests.is_empty() || self.bytes + bytes <= BACKLOG_BYTES_MAX;
         if has_capacity {
@@ -35,12 +35,12 @@ impl<K: Ord> Backlog<K> {
         has_capacity
     }
 
-    pub fn remove(&mut self, key: &K) {
+    pub(crate) fn remove(&mut self, key: &K) {
         self.bytes -= self.requests.remove(key).unwrap_or(0);
     }
 
     /// Removes the requests that wait no longer.
-    pub fn retain(&mut self, waits: impl Fn(&K) -> bool) {
+    pub(crate) fn retain(&mut self, waits: impl Fn(&K) -> bool) {
         self.requests.retain(|key, _| waits(key));
         self.bytes = self.requests.values().sum();
     }

@@ -34,7 +34,7 @@ impl BrokerList {
     /// The list for the client of a connection. `software` is the name of its library.
     ///
     /// Klamm's own tools take a listed broker for a running one, so they are not told of fenced brokers.
-    pub fn new(
+    pub(crate) fn new(
         cx: &Context,
         unreachable: &UnreachableBrokers,
         connection: &ConnectionInfo,
@@ -65,7 +65,7 @@ impl BrokerList {
         }
     }
 
-    pub fn contains(&self, id: BrokerId) -> bool {
+    pub(crate) fn contains(&self, id: BrokerId) -> bool {
         self.brokers
             .binary_search_by_key(&id.0, |broker| broker.id)
             .is_ok()

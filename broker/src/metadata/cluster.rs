@@ -51,7 +51,7 @@ pub(crate) struct ControllerChannel {
 }
 
 impl ControllerChannel {
-    pub fn new(active: Option<BrokerId>) -> ControllerChannel {
+    pub(crate) fn new(active: Option<BrokerId>) -> ControllerChannel {
         ControllerChannel {
             active,
             last_active: active,
@@ -64,13 +64,13 @@ impl ControllerChannel {
     }
 
     /// The active controller, if this node knows it.
-    pub fn active(&self) -> Option<BrokerId> {
+    pub(crate) fn active(&self) -> Option<BrokerId> {
         self.active
     }
 
     /// Returns the waiter of a heartbeat that is still at an earlier controller. That one may hang, and its successor
     /// has to hear from this broker within a session timeout.
-    pub fn set_active(&mut self, active: Option<BrokerId>) -> Option<Waiter> {
+    pub(crate) fn set_active(&mut self, active: Option<BrokerId>) -> Option<Waiter> {
         self.active = active;
         let active = active?;
         self.last_active = Some(active);
@@ -80,7 +80,7 @@ impl ControllerChannel {
 
     /// Sends a request to the active controller. `client_bytes` is the size of the client's request that it stands for.
     /// Returns the waiter with a refusal if no controller is reachable, or if the backlog is full.
-    pub fn call(
+    pub(crate) fn call(
         &mut self,
         cx: &mut Context,
         outgoing: ToController,
@@ -133,7 +133,7 @@ impl ControllerChannel {
     }
 
     /// Takes the waiter for the response to `token`; `None` if it has timed out.
-    pub fn on_response(&mut self, token: u64) -> Option<Waiter> {
+    pub(crate) fn on_response(&mut self, token: u64) -> Option<Waiter> {
         self.backlog.remove(&token);
         self.take_waiter(token)
     }
@@ -145,14 +145,14 @@ impl ControllerChannel {
     }
 
     /// Takes the waiters whose deadline has passed.
-    pub fn expire(&mut self, now_ms: u64) -> Vec<Waiter> {
+    pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<Waiter> {
         let due: Vec<u64> = self.by_deadline.due(now_ms).copied().collect();
         due.into_iter()
             .filter_map(|token| self.take_waiter(token))
             .collect()
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.by_deadline.first_ms()
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct AutoCreation {
 impl AutoCreation {
     /// Starts to create a topic, unless that is underway. Returns until when requests may wait for it; `None` if too
     /// many topics are being created.
-    pub fn begin(&mut self, cx: &mut Context, name: &Str) -> Option<u64> {
+    pub(crate) fn begin(&mut self, cx: &mut Context, name: &Str) -> Option<u64> {
         let name = name.detached();
         let topic = if *name == *CONSUMER_OFFSETS {
             offsets_topic(cx)
@@ -74,7 +74,7 @@ impl AutoCreation {
     }
 
     /// Starts to create this topic, unless that is underway.
-    pub fn create(&mut self, cx: &mut Context, topic: NewTopic) {
+    pub(crate) fn create(&mut self, cx: &mut Context, topic: NewTopic) {
         if self.began_ms.len() >= AUTO_CREATIONS_MAX || self.began_ms.contains_key(&topic.name) {
             return;
         }
@@ -89,7 +89,7 @@ impl AutoCreation {
 
     /// Notes the internal topics that a metadata change creates, at whichever broker's request, and the topics that it
     /// deletes.
-    pub fn on_metadata(&mut self, now_ms: u64, delta: &MetadataDelta) {
+    pub(crate) fn on_metadata(&mut self, now_ms: u64, delta: &MetadataDelta) {
         for topic in delta.created_topics().filter(|topic| is_internal(&topic.name)) {
             self.internal_created_ms.insert(topic.name.clone(), now_ms);
         }
@@ -106,18 +106,22 @@ impl AutoCreation {
     }
 
     /// Whether a topic of this name was among the latest that were deleted.
-    pub fn was_deleted(&self, name: &Str) -> bool {
+    pub(crate) fn was_deleted(&self, name: &Str) -> bool {
         self.deleted.contains(name)
     }
 
     /// Whether an internal topic has just been created.
-    pub fn is_new(&self, now_ms: u64, name: &'static str) -> bool {
+    pub(crate) fn is_new(&self, now_ms: u64, name: &'static str) -> bool {
         let created_ms = self.internal_created_ms.get(&Str::from_static(name));
         created_ms.is_some_and(|created_ms| now_ms < created_ms + NEW_MS)
     }
 
     /// Handles the controller's response to an automatic creation. Returns the reason if it was refused.
-    pub fn ended(&mut self, name: &Str, response: Result<ControllerResponse, ErrorCode>) -> Option<String> {
+    pub(crate) fn ended(
+        &mut self,
+        name: &Str,
+        response: Result<ControllerResponse, ErrorCode>,
+    ) -> Option<String> {
         self.began_ms.remove(name);
         let refused = match response {
             Ok(ControllerResponse::CreateTopics(mut results)) => {

@@ -44,7 +44,7 @@ const RETRY_MS: u64 = 10_000;
 
 impl KnownVoters {
     /// Reads the file. A missing or damaged one names no voters.
-    pub fn read(fs: &dyn Fs, config: &BrokerConfig) -> KnownVoters {
+    pub(crate) fn read(fs: &dyn Fs, config: &BrokerConfig) -> KnownVoters {
         let path = config.metadata_log_dir.join(FILE);
         let voters = config.cluster.voters.iter();
         let configured = line(voters.map(|voter| (voter.id, &*voter.host, voter.port)));
@@ -63,7 +63,7 @@ impl KnownVoters {
         }
     }
 
-    pub fn peers(&self) -> Vec<Peer> {
+    pub(crate) fn peers(&self) -> Vec<Peer> {
         let peer = |text: &str| {
             let (id, address) = text.split_once('@')?;
             let (host, port) = address.rsplit_once(':')?;
@@ -77,7 +77,7 @@ impl KnownVoters {
     }
 
     /// The job that brings the file up to date, if one is due.
-    pub fn save(&mut self, image: &MetadataImage, now_ms: u64) -> Option<IoJob> {
+    pub(crate) fn save(&mut self, image: &MetadataImage, now_ms: u64) -> Option<IoJob> {
         match self.write {
             FileWrite::Idle => {}
             FileWrite::Failed { retry_ms } if retry_ms <= now_ms => {}
@@ -98,7 +98,7 @@ impl KnownVoters {
         ))
     }
 
-    pub fn on_saved(&mut self, has_succeeded: bool, now_ms: u64) {
+    pub(crate) fn on_saved(&mut self, has_succeeded: bool, now_ms: u64) {
         match std::mem::replace(&mut self.write, FileWrite::Idle) {
             FileWrite::Running(written) if has_succeeded => self.stored = written,
             _ => {

@@ -22,7 +22,7 @@ pub(crate) struct SettingRules {
 }
 
 impl SettingRules {
-    pub fn new(config: &BrokerConfig, memory: &MemoryLedger) -> SettingRules {
+    pub(crate) fn new(config: &BrokerConfig, memory: &MemoryLedger) -> SettingRules {
         SettingRules {
             config: config.clone(),
             partition_memory: memory.meter_of(MemoryShare::Partitions),

@@ -31,7 +31,7 @@ pub(crate) struct UnreachableBrokers {
 
 impl UnreachableBrokers {
     /// Notes the brokers that a metadata change fences or unfences.
-    pub fn on_metadata(&mut self, now_ms: u64, delta: &MetadataDelta) {
+    pub(crate) fn on_metadata(&mut self, now_ms: u64, delta: &MetadataDelta) {
         for (id, change) in &delta.brokers {
             if !change.after.as_ref().is_some_and(|after| after.fenced) {
                 self.fenced_since_ms.remove(id);
@@ -43,7 +43,7 @@ impl UnreachableBrokers {
     }
 
     /// Notes the leaders to which the connection has failed, and forgets those that respond again.
-    pub fn note_lost(&mut self, cx: &Context, is_lost: impl Fn(BrokerId) -> bool) {
+    pub(crate) fn note_lost(&mut self, cx: &Context, is_lost: impl Fn(BrokerId) -> bool) {
         let lost = cx.image.brokers().filter(|broker| is_lost(broker.id));
         let since_ms = |id| self.lost_since_ms.get(&id).copied();
         self.lost_since_ms = lost
@@ -52,7 +52,7 @@ impl UnreachableBrokers {
     }
 
     /// Whether a fenced broker is still in the list of brokers.
-    pub fn stays_listed(&self, cx: &Context, id: BrokerId) -> bool {
+    pub(crate) fn stays_listed(&self, cx: &Context, id: BrokerId) -> bool {
         let since_ms = match cx.is_cut_off && id == cx.broker() {
             // No metadata tells this broker of its own fencing.
             true => Some(cx.session_ends_ms),
@@ -62,14 +62,14 @@ impl UnreachableBrokers {
     }
 
     /// The leaders to which the connection has just failed, in the order of their ids.
-    pub fn lost(&self, now_ms: u64) -> impl Iterator<Item = BrokerId> {
+    pub(crate) fn lost(&self, now_ms: u64) -> impl Iterator<Item = BrokerId> {
         let lost = self.lost_since_ms.iter();
         lost.filter(move |(_, since_ms)| now_ms < **since_ms + LOST_MS)
             .map(|(id, _)| *id)
     }
 
     /// The brokers that the controller is about to replace as leaders, and until when requests may wait for that.
-    pub fn failing_over(&self, now_ms: u64) -> BTreeMap<BrokerId, u64> {
+    pub(crate) fn failing_over(&self, now_ms: u64) -> BTreeMap<BrokerId, u64> {
         let mut failing_over = BTreeMap::new();
         for (id, since_ms) in self.lost_since_ms.iter().chain(&self.fenced_since_ms) {
             let until_ms = since_ms + SUCCESSOR_WAIT_MS;

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hasher};
 
 use bytes::Bytes;
 use klamm_client::Call;
-use klamm_client::connection::{Connection, ConnectionError, ConnectionStateMachine, decode};
+use klamm_client::connection::{ConnectionError, ConnectionStateMachine, decode};
 use klamm_protocol::Str;
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::{
@@ -20,9 +20,9 @@ use klamm_protocol::messages::{
     produce, read_share_group_state, read_share_group_state_summary, write_share_group_state,
     write_txn_markers,
 };
+pub(crate) use pool::{ConnectionPool, PooledConnection};
 
 use crate::{RequestId, ShardId};
-pub(crate) use pool::{ConnectionPool, PooledConnection};
 
 /// How long an open connection to a controller may stay silent. A controller takes a closed connection for a crash, so
 /// it has to outlast the queues of a link that replication fills.
@@ -72,7 +72,7 @@ pub enum Channel {
 
 impl Channel {
     /// Whether the quorum sends on this channel, and gets its replies. The control plane has all others.
-    pub fn is_of_quorum(self) -> bool {
+    pub(crate) fn is_of_quorum(self) -> bool {
         matches!(self, Channel::Quorum | Channel::Metadata)
     }
 
@@ -265,21 +265,6 @@ macro_rules! peer_apis {
                 }
             }
 
-            /// Sends the request on a connection and waits for the response, for drivers other than the server's.
-            ///
-            /// # Errors
-            /// As [`Connection::call`].
-            pub async fn call(
-                &self,
-                connection: &Connection,
-                within: std::time::Duration,
-            ) -> Result<PeerResponse, ConnectionError> {
-                match self {
-                    $(PeerRequest::$name(request) => {
-                        connection.call(request, within).await.map(PeerResponse::$name)
-                    })*
-                }
-            }
         }
     };
 }

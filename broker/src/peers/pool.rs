@@ -26,7 +26,7 @@ pub(crate) struct PooledConnection {
 }
 
 impl ConnectionPool {
-    pub fn connections_to(self, broker: BrokerId) -> impl Iterator<Item = PooledConnection> {
+    pub(crate) fn connections_to(self, broker: BrokerId) -> impl Iterator<Item = PooledConnection> {
         (0..POOL_CONNECTIONS).map(move |index| PooledConnection {
             broker,
             pool: self,
@@ -37,7 +37,7 @@ impl ConnectionPool {
 
 impl PooledConnection {
     /// Its number among the connections of all pools to its broker.
-    pub fn number(self) -> u8 {
+    pub(crate) fn number(self) -> u8 {
         self.pool as u8 * POOL_CONNECTIONS + self.index
     }
 }

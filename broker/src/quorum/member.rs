@@ -67,12 +67,12 @@ struct WaitingFetch {
 
 impl Member {
     /// A voter.
-    pub fn voter(metadata: MetadataNode) -> Member {
+    pub(crate) fn voter(metadata: MetadataNode) -> Member {
         Member::new(MemberRole::Voter(Box::new(metadata)))
     }
 
     /// A node without a vote.
-    pub fn follower(metadata: MetadataFollower) -> Member {
+    pub(crate) fn follower(metadata: MetadataFollower) -> Member {
         Member::new(MemberRole::Follower(Box::new(metadata)))
     }
 
@@ -87,7 +87,7 @@ impl Member {
     }
 
     /// The state of the metadata quorum, as far as this node knows it.
-    pub fn quorum(&self) -> QuorumState {
+    pub(crate) fn quorum(&self) -> QuorumState {
         match &self.part {
             MemberRole::Voter(node) => node.quorum(),
             MemberRole::Follower(follower) => {
@@ -114,7 +114,7 @@ impl Member {
     }
 
     /// The active controller, if this node knows it.
-    pub fn controller(&self) -> Option<BrokerId> {
+    pub(crate) fn controller(&self) -> Option<BrokerId> {
         match &self.part {
             MemberRole::Voter(node) => node.leader(),
             MemberRole::Follower(follower) => follower.leader().0,
@@ -122,7 +122,7 @@ impl Member {
     }
 
     /// The last index of the metadata log that this node has applied.
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         match &self.part {
             MemberRole::Voter(node) => node.index(),
             MemberRole::Follower(follower) => follower.index(),
@@ -130,7 +130,7 @@ impl Member {
     }
 
     /// The metadata as of the last committed record that this node has.
-    pub fn image(&self) -> &Arc<MetadataImage> {
+    pub(crate) fn image(&self) -> &Arc<MetadataImage> {
         match &self.part {
             MemberRole::Voter(node) => node.image(),
             MemberRole::Follower(follower) => follower.image(),
@@ -138,7 +138,7 @@ impl Member {
     }
 
     /// Submits a request to the controller on this node. [`Member::drain`] returns its response with the same `token`.
-    pub fn submit(&mut self, token: u64, request: ControllerRequest, now_ms: i64) {
+    pub(crate) fn submit(&mut self, token: u64, request: ControllerRequest, now_ms: i64) {
         match &mut self.part {
             MemberRole::Voter(node) => node.request(token, request, now_ms),
             MemberRole::Follower(_) => unreachable!("a node without a vote has no controller"),
@@ -149,12 +149,12 @@ impl Member {
     // ---- other brokers
 
     /// A broker sends its heartbeats on this connection.
-    pub fn heard_from(&mut self, connection: ConnectionId, broker: BrokerId) {
+    pub(crate) fn heard_from(&mut self, connection: ConnectionId, broker: BrokerId) {
         self.brokers.insert(connection, broker);
     }
 
     /// A connection was closed.
-    pub fn disconnected(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
         self.fetches
             .retain(|fetch| fetch.caller.id.connection != connection);
         if let Some(broker) = self.brokers.remove(&connection)
@@ -176,14 +176,14 @@ impl Member {
 
     /// Tells a voter how much real time has passed, so that a controller that may have been replaced during a pause
     /// grants no leases. See [`MetadataNode::advance_clock`].
-    pub fn advance_clock(&mut self, passed_ms: u64) {
+    pub(crate) fn advance_clock(&mut self, passed_ms: u64) {
         if let MemberRole::Voter(node) = &mut self.part {
             node.advance_clock(passed_ms);
         }
     }
 
     /// Has to be called every [`TICK_MS`](klamm_consensus::TICK_MS).
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         match &mut self.part {
             MemberRole::Voter(node) => node.tick(),
             MemberRole::Follower(follower) => follower.tick(),
@@ -192,17 +192,17 @@ impl Member {
     }
 
     /// See [`MetadataNode::is_between_steps`].
-    pub fn is_between_steps(&self) -> bool {
+    pub(crate) fn is_between_steps(&self) -> bool {
         matches!(&self.part, MemberRole::Voter(node) if node.is_between_steps())
     }
 
     /// See [`MetadataNode::is_step_due`].
-    pub fn is_step_due(&self) -> bool {
+    pub(crate) fn is_step_due(&self) -> bool {
         matches!(&self.part, MemberRole::Voter(node) if node.is_step_due())
     }
 
     /// Takes the next step of a large change.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         if let MemberRole::Voter(node) = &mut self.part {
             node.step();
         }
@@ -210,7 +210,7 @@ impl Member {
     }
 
     /// Handles a completed I/O job of the metadata log.
-    pub fn on_disk(&mut self, done: IoCompletion) {
+    pub(crate) fn on_disk(&mut self, done: IoCompletion) {
         if let MemberRole::Voter(node) = &mut self.part {
             node.on_io_done(done);
         }
@@ -218,7 +218,7 @@ impl Member {
     }
 
     /// Hands leadership to another voter, because this node is about to stop.
-    pub fn resign(&mut self) {
+    pub(crate) fn resign(&mut self) {
         if let MemberRole::Voter(node) = &mut self.part {
             node.resign();
         }
@@ -227,7 +227,7 @@ impl Member {
 
     /// The output of the metadata node. Its messages to other nodes are sent. `None` if nothing has happened since the
     /// last call.
-    pub fn drain(&mut self, cx: &mut Context) -> Option<MetadataOutput> {
+    pub(crate) fn drain(&mut self, cx: &mut Context) -> Option<MetadataOutput> {
         if !std::mem::take(&mut self.has_output) {
             return None;
         }
@@ -270,7 +270,7 @@ impl Member {
     }
 
     /// Handles another voter's response to Raft messages, or the failure to reach it.
-    pub fn on_quorum(
+    pub(crate) fn on_quorum(
         &mut self,
         raft_id: u64,
         from: BrokerId,
@@ -291,7 +291,7 @@ impl Member {
     }
 
     /// Handles messages of another voter.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         cx: &mut Context,
         connection: ConnectionId,
@@ -364,7 +364,7 @@ impl Member {
     }
 
     /// Handles another node's response to a request for metadata.
-    pub fn on_metadata(&mut self, from: BrokerId, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_metadata(&mut self, from: BrokerId, response: Result<PeerResponse, ConnectionError>) {
         self.has_output = true;
         match (&mut self.part, response) {
             (MemberRole::Follower(follower), Ok(PeerResponse::FollowMetadata(response))) => {
@@ -390,7 +390,7 @@ impl Member {
 
     /// Returns new records of the metadata log for a node. If there are none, the request waits for
     /// [`Member::take_fetched`].
-    pub fn fetch_log(
+    pub(crate) fn fetch_log(
         &mut self,
         cx: &Context,
         caller: &Caller,
@@ -420,7 +420,7 @@ impl Member {
     }
 
     /// Responses for waiting nodes, with new records or because their time is over.
-    pub fn take_fetched(&mut self, cx: &Context) -> Vec<(Caller, FollowMetadataResponse)> {
+    pub(crate) fn take_fetched(&mut self, cx: &Context) -> Vec<(Caller, FollowMetadataResponse)> {
         let (index, now_ms) = (self.index(), cx.now.elapsed_ms);
         let is_due = |fetch: &mut WaitingFetch| fetch.after < index || fetch.deadline_ms <= now_ms;
         let due: Vec<WaitingFetch> = self.fetches.extract_if(.., is_due).collect();
@@ -453,7 +453,7 @@ impl Member {
     }
 
     /// Returns a chunk of the metadata snapshot for a node.
-    pub fn snapshot_chunk(&mut self, cx: &Context, request: &FetchImageRequest) -> FetchImageResponse {
+    pub(crate) fn snapshot_chunk(&mut self, cx: &Context, request: &FetchImageRequest) -> FetchImageResponse {
         let MemberRole::Voter(node) = &mut self.part else {
             return FetchImageResponse {
                 error_code: ErrorCode::NOT_CONTROLLER,

@@ -163,7 +163,7 @@ pub(super) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<Controlle
 
 impl PendingApi {
     /// Builds the response from the controller's decision.
-    pub fn decided(self, response: ControllerResponse) -> Response {
+    pub(crate) fn decided(self, response: ControllerResponse) -> Response {
         match response {
             ControllerResponse::RegisterBroker(broker_epoch) => BrokerRegistrationResponse {
                 broker_epoch,
@@ -195,7 +195,7 @@ impl PendingApi {
     }
 
     /// The response with an error.
-    pub fn refused(self, error_code: ErrorCode) -> Response {
+    pub(crate) fn refused(self, error_code: ErrorCode) -> Response {
         match self {
             PendingApi::Registration => BrokerRegistrationResponse {
                 error_code,

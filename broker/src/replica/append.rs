@@ -26,7 +26,7 @@ impl ReplicaShard {
     /// Appends a producer's batch. With `acks` 1 it is acknowledged once this replica has written it under a lease, with
     /// -1 once every in-sync replica has. `must_verify`: a transaction may begin here only if its coordinator knows of it.
     /// `confirms_to_source`: the batch has to be synced or on two nodes first.
-    pub fn append_produced(
+    pub(crate) fn append_produced(
         &mut self,
         cx: &mut Context,
         key: LogKey,
@@ -115,7 +115,7 @@ impl ReplicaShard {
 impl Replicas {
     /// Appends batches of another cluster to a mirror; see [`Partition::append_mirrored`]. Returns the level to wait
     /// for until they are committed; `None` if they already are.
-    pub fn append_mirrored(
+    pub(crate) fn append_mirrored(
         &mut self,
         cx: &mut Context,
         key: LogKey,
@@ -158,7 +158,12 @@ impl Replicas {
     }
 
     /// Deletes the records of a mirror that the other cluster no longer has: those before `start`.
-    pub fn start_mirror_at(&mut self, cx: &mut Context, key: LogKey, start: i64) -> Result<(), ErrorCode> {
+    pub(crate) fn start_mirror_at(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        start: i64,
+    ) -> Result<(), ErrorCode> {
         let partition = self.leader(&key)?;
         let start = start.min(partition.high_watermark());
         if start > partition.deleting_to() {
@@ -169,7 +174,12 @@ impl Replicas {
 
     /// Deletes the records before an offset, as far as the log allows. Returns the new log start offset. The followers
     /// learn it with their next fetch.
-    pub fn delete_records(&mut self, cx: &mut Context, key: LogKey, offset: i64) -> Result<i64, ErrorCode> {
+    pub(crate) fn delete_records(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        offset: i64,
+    ) -> Result<i64, ErrorCode> {
         if self.delete_tiered(cx, key, offset) {
             return Ok(offset);
         }
@@ -209,13 +219,13 @@ impl Replicas {
     }
 
     /// The low watermark: no live replica has records before this offset, even after a crash.
-    pub fn low_watermark(&self, cx: &Context, key: &LogKey) -> Result<i64, ErrorCode> {
+    pub(crate) fn low_watermark(&self, cx: &Context, key: &LogKey) -> Result<i64, ErrorCode> {
         let partition = self.leader(key)?;
         Ok(with_view(cx, |view| partition.low_watermark(view)))
     }
 
     /// Makes `waiter` wait until no live replica has records before the offsets of [`WaitTarget::Deleted`].
-    pub fn wait_for_deletion(
+    pub(crate) fn wait_for_deletion(
         &mut self,
         waiter: Waiter,
         levels: Vec<(LogKey, WaitTarget)>,
@@ -230,7 +240,7 @@ impl Replicas {
     }
 
     /// Appends records that the broker writes itself, such as those of coordinators.
-    pub fn append_own(
+    pub(crate) fn append_own(
         &mut self,
         cx: &mut Context,
         key: LogKey,

@@ -64,7 +64,7 @@ impl UnsyncedLog {
 
 impl BackgroundSyncs {
     /// Queues a log after the first append since its previous background sync began.
-    pub fn push(&mut self, io_queue: IoQueueId, key: LogKey, now_ms: u64) {
+    pub(crate) fn push(&mut self, io_queue: IoQueueId, key: LogKey, now_ms: u64) {
         self.0
             .entry(io_queue)
             .or_default()
@@ -76,7 +76,7 @@ impl BackgroundSyncs {
             });
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.0.values().filter_map(SyncQueue::next_deadline_ms).min()
     }
 }
@@ -199,7 +199,7 @@ impl Replicas {
     }
 
     /// The age of the oldest record that waits for a background sync, which is 0 only if none does; `None` if those are switched off.
-    pub fn unsynced_age_ms(&self, cx: &Context) -> Option<u64> {
+    pub(crate) fn unsynced_age_ms(&self, cx: &Context) -> Option<u64> {
         let oldest = self.background_syncs.0.values().filter_map(|queue| {
             let mut logs = queue.in_flight.iter().chain(&queue.waiting);
             logs.find(|log| {

@@ -14,7 +14,7 @@ pub(crate) type PartitionCut = (i32, Option<LogCut>);
 impl Replicas {
     /// Returns the current offsets of the partitions that this broker leads according to the metadata, and starts to
     /// open those logs that are not open. Partitions that do not know their high watermark yet are returned separately.
-    pub fn cut(&mut self, cx: &Context) -> (Vec<(LogKey, PartitionCut)>, Vec<LogKey>) {
+    pub(crate) fn cut(&mut self, cx: &Context) -> (Vec<(LogKey, PartitionCut)>, Vec<LogKey>) {
         let (mut cuts, mut unready) = (Vec::new(), Vec::new());
         for topic in cx.image.topics() {
             let all = (0..).zip(&topic.partitions);
@@ -72,13 +72,13 @@ impl Replicas {
     }
 
     /// Freezes the high watermarks of all partitions that this broker leads, until [`Replicas::release_watermarks`].
-    pub fn hold_watermarks(cx: &mut Context, holder: CutHolder) {
+    pub(crate) fn hold_watermarks(cx: &mut Context, holder: CutHolder) {
         cx.cut_holders.insert(holder);
         cx.holds_watermarks = !PlantedBug::UnheldCut.is_on();
     }
 
     /// Lets the high watermarks advance again after [`Replicas::hold_watermarks`].
-    pub fn release_watermarks(&mut self, cx: &mut Context, holder: CutHolder) {
+    pub(crate) fn release_watermarks(&mut self, cx: &mut Context, holder: CutHolder) {
         cx.cut_holders.remove(&holder);
         if !cx.cut_holders.is_empty() || !std::mem::take(&mut cx.holds_watermarks) {
             return;
@@ -95,7 +95,7 @@ impl Replicas {
     }
 
     /// Pins the segments of a log while a backup reads them, or unpins them.
-    pub fn keep_log(&mut self, cx: &mut Context, key: LogKey, is_kept: bool) {
+    pub(crate) fn keep_log(&mut self, cx: &mut Context, key: LogKey, is_kept: bool) {
         let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };

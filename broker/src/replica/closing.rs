@@ -21,7 +21,7 @@ const SYNCED_ONE_BY_ONE_MAX: usize = 32;
 
 impl Replicas {
     /// Closes every log. [`Effect::Stopped`] follows when that is done.
-    pub fn close(&mut self, cx: &mut Context) {
+    pub(crate) fn close(&mut self, cx: &mut Context) {
         let slots = self.partitions.iter();
         let online = slots.filter(|(_, slot)| matches!(slot, HostedPartition::Online(_)));
         let keys: BTreeSet<LogKey> = online.map(|(key, _)| *key).collect();
@@ -36,7 +36,7 @@ impl Replicas {
     }
 
     /// Wakes the waiting Fetch requests, so that they get their responses before the broker stops.
-    pub fn wake_fetches(&mut self) {
+    pub(crate) fn wake_fetches(&mut self) {
         for shard in self.partitions.shards_mut() {
             shard.idle_turns.lock().close();
             let fetches = shard.fetches.drain();

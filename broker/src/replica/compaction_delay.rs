@@ -15,7 +15,7 @@ pub(super) struct CompactionDelay {
 
 impl CompactionDelay {
     /// An offset below which all records were committed at least `delay_ms` ago.
-    pub fn compactable_end(&mut self, high_watermark: i64, elapsed_ms: u64, delay_ms: u64) -> i64 {
+    pub(crate) fn compactable_end(&mut self, high_watermark: i64, elapsed_ms: u64, delay_ms: u64) -> i64 {
         if delay_ms == 0 {
             return high_watermark;
         }

@@ -45,7 +45,7 @@ impl Replicas {
     }
 
     /// Handles problems that reads have found in logs and disks.
-    pub fn on_read_faults(&mut self, cx: &mut Context, faults: Vec<(LogKey, ReadFault)>) {
+    pub(crate) fn on_read_faults(&mut self, cx: &mut Context, faults: Vec<(LogKey, ReadFault)>) {
         for (key, fault) in faults {
             match fault {
                 // The log is switching directories, so the read may have failed on either disk. The next read shows
@@ -113,7 +113,7 @@ impl Replicas {
     }
 
     /// A log directory failed: all its partitions go out of service.
-    pub fn on_dir_failed(&mut self, cx: &mut Context, io_queue: IoQueueId) {
+    pub(crate) fn on_dir_failed(&mut self, cx: &mut Context, io_queue: IoQueueId) {
         for key in self.dirs.take_held(io_queue) {
             if !self.discarded.remove(&key) {
                 self.take_out_of_service(cx, key, io_queue, OfflineReason::Disk);
@@ -159,7 +159,7 @@ impl Replicas {
     }
 
     /// Called when a job has freed part of a directory's reserved space.
-    pub fn on_reserve_freed(&mut self, cx: &mut Context, io_queue: IoQueueId, result: io::Result<()>) {
+    pub(crate) fn on_reserve_freed(&mut self, cx: &mut Context, io_queue: IoQueueId, result: io::Result<()>) {
         self.dirs.disk(io_queue).freed_ms = cx.now.elapsed_ms;
         match result {
             Ok(()) => self.retry(cx, io_queue),
@@ -168,7 +168,12 @@ impl Replicas {
     }
 
     /// Called when the check of a directory is done: the directory has space, is full, or has failed.
-    pub fn on_dir_checked(&mut self, cx: &mut Context, io_queue: IoQueueId, checked: io::Result<DirCheck>) {
+    pub(crate) fn on_dir_checked(
+        &mut self,
+        cx: &mut Context,
+        io_queue: IoQueueId,
+        checked: io::Result<DirCheck>,
+    ) {
         if checked.is_ok() && matches!(self.closing, ShutdownPhase::No) {
             self.check_presence(cx, io_queue);
         }

@@ -58,7 +58,7 @@ pub(super) struct ReplicaFetchers {
 
 impl ReplicaFetchers {
     /// Starts to follow a partition with this leader and epoch. `NO_LEADER` stops fetching it.
-    pub fn follow(&mut self, key: LogKey, leader: BrokerId, epoch: i32) {
+    pub(crate) fn follow(&mut self, key: LogKey, leader: BrokerId, epoch: i32) {
         if self.followed.get(&key) == Some(&(leader, epoch)) {
             return;
         }
@@ -78,12 +78,12 @@ impl ReplicaFetchers {
 
     /// Stops fetching a partition that this broker now leads, or no longer has.
     #[cold]
-    pub fn stop(&mut self, key: LogKey) {
+    pub(crate) fn stop(&mut self, key: LogKey) {
         self.follow(key, NO_LEADER, -1);
     }
 
     /// Called when all fetched records of a partition are written.
-    pub fn written(&mut self, key: LogKey) {
+    pub(crate) fn written(&mut self, key: LogKey) {
         if let Some((leader, _)) = self.followed.get(&key)
             && let Some(fetcher) = self.leaders.get_mut(leader)
             && fetcher.writing.remove(&key)
@@ -93,7 +93,7 @@ impl ReplicaFetchers {
     }
 
     /// Called when the start or the end of a partition's log has moved. The next request reports it to the leader.
-    pub fn log_moved(&mut self, key: LogKey) {
+    pub(crate) fn log_moved(&mut self, key: LogKey) {
         if let Some((leader, _)) = self.followed.get(&key)
             && let Some(fetcher) = self.leaders.get_mut(leader)
         {
@@ -102,7 +102,7 @@ impl ReplicaFetchers {
     }
 
     /// Called when fetched records of a partition could not be written.
-    pub fn failed(&mut self, key: LogKey, now_ms: u64) {
+    pub(crate) fn failed(&mut self, key: LogKey, now_ms: u64) {
         if let Some((leader, _)) = self.followed.get(&key)
             && let Some(fetcher) = self.leaders.get_mut(leader)
         {
@@ -112,13 +112,13 @@ impl ReplicaFetchers {
     }
 
     /// Whether the connection to a leader broke, and the leader has not responded since.
-    pub fn has_lost(&self, leader: BrokerId) -> bool {
+    pub(crate) fn has_lost(&self, leader: BrokerId) -> bool {
         let is_lost = |fetcher: &ReplicaFetcher| fetcher.is_lost && !fetcher.fetch_offsets.is_empty();
         self.leaders.get(&leader).is_some_and(is_lost)
     }
 
     /// Notes whether this replica of a partition is in the ISR.
-    pub fn set_in_sync(&mut self, key: LogKey, is_in_sync: bool, now_ms: u64) {
+    pub(crate) fn set_in_sync(&mut self, key: LogKey, is_in_sync: bool, now_ms: u64) {
         if let Some((leader, _)) = self.followed.get(&key)
             && let Some(fetcher) = self.leaders.get_mut(leader)
         {
@@ -127,13 +127,13 @@ impl ReplicaFetchers {
     }
 
     /// For each leader: the number of replicas that are out of sync, and do not get closer to it.
-    pub fn stuck(&self, cx: &Context) -> impl Iterator<Item = (BrokerId, usize)> {
+    pub(crate) fn stuck(&self, cx: &Context) -> impl Iterator<Item = (BrokerId, usize)> {
         let (now_ms, period_ms) = (cx.now.elapsed_ms, cx.config.cluster.replica_lag_ms);
         let leaders = self.leaders.iter();
         leaders.map(move |(leader, fetcher)| (*leader, fetcher.catch_up.stuck(now_ms, period_ms)))
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.leaders
             .values()
             .filter_map(ReplicaFetcher::next_deadline_ms)
@@ -155,7 +155,7 @@ impl ReplicaShard {
     }
 
     /// Sends the fetches that are due.
-    pub fn fetch(&mut self, cx: &mut Context) {
+    pub(crate) fn fetch(&mut self, cx: &mut Context) {
         // Most events of a shard find every fetcher waiting.
         if self.fetching.leaders.values().all(ReplicaFetcher::is_waiting) {
             return;
@@ -183,7 +183,7 @@ impl ReplicaShard {
     }
 
     /// Handles a leader's fetch response, or the failure to reach it. Replies arrive in the order of their requests.
-    pub fn on_fetched(
+    pub(crate) fn on_fetched(
         &mut self,
         cx: &mut Context,
         from: BrokerId,

@@ -111,13 +111,13 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
 }
 
 impl Followers {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
     /// Applies the metadata. In a new leader epoch nothing is known about the followers: members of the ISR count as
     /// caught up for now.
-    pub fn follow(&mut self, state: &PartitionState, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
+    pub(crate) fn follow(&mut self, state: &PartitionState, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
         self.required_offset.take_if(|_| is_new_epoch);
         let before = std::mem::take(&mut self.all);
         let known = |id: BrokerId| before.iter().find(|follower| follower.id == id && !is_new_epoch);
@@ -162,24 +162,24 @@ impl Followers {
     }
 
     /// Called when this broker stops leading the partition.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Followers::default();
     }
 
-    pub fn is_in_sync(&self, id: BrokerId) -> bool {
+    pub(crate) fn is_in_sync(&self, id: BrokerId) -> bool {
         self.all
             .iter()
             .any(|follower| follower.id == id && follower.in_sync)
     }
 
     /// The offset of a follower's latest fetch; `None` for any other broker.
-    pub fn end_offset_of(&self, id: BrokerId) -> Option<i64> {
+    pub(crate) fn end_offset_of(&self, id: BrokerId) -> Option<i64> {
         let follower = self.all.iter().find(|follower| follower.id == id)?;
         Some(follower.position.end)
     }
 
     /// Limits the ISR to the followers that have reached `offset`, if an in-sync one has.
-    pub fn require_offset(&mut self, offset: i64) {
+    pub(crate) fn require_offset(&mut self, offset: i64) {
         let has_reached = |follower: &Follower| follower.in_sync && follower.position.end >= offset;
         self.required_offset = self.all.iter().any(has_reached).then_some(offset);
     }
@@ -190,12 +190,12 @@ impl Followers {
             .is_some_and(|offset| follower.position.end < offset)
     }
 
-    pub fn has_pending_isr(&self) -> bool {
+    pub(crate) fn has_pending_isr(&self) -> bool {
         self.pending_isr.is_some()
     }
 
     /// Whether a follower is in sync, or has shown in this leader epoch that its log agrees up to `offset`.
-    pub fn has_reached(&self, id: BrokerId, broker_epoch: i64, offset: i64) -> bool {
+    pub(crate) fn has_reached(&self, id: BrokerId, broker_epoch: i64, offset: i64) -> bool {
         let has_shown =
             |position: FollowerPosition| position.broker_epoch == broker_epoch && position.end >= offset;
         self.all
@@ -205,7 +205,7 @@ impl Followers {
 
     /// Called when the leader has written records after `end`. A follower that was caught up starts to lag only now.
     /// Its latest fetch of the partition may be long ago, as a fetch session does not repeat unchanged partitions.
-    pub fn on_leader_appended(&mut self, end: i64, now_ms: u64) {
+    pub(crate) fn on_leader_appended(&mut self, end: i64, now_ms: u64) {
         for follower in self
             .all
             .iter_mut()
@@ -217,7 +217,7 @@ impl Followers {
 
     /// Called when a pipeline has sent a follower all records as of `now_ms`, which end at `end`. That proves nothing by itself. But
     /// its acknowledgements trail by a round trip, so under load none reaches the end as of the previous one.
-    pub fn on_sent_all(&mut self, id: BrokerId, end: i64, now_ms: u64) {
+    pub(crate) fn on_sent_all(&mut self, id: BrokerId, end: i64, now_ms: u64) {
         if let Some(follower) = self.all.iter_mut().find(|follower| follower.id == id) {
             follower.sent_all.get_or_insert((end, now_ms));
         }
@@ -225,7 +225,7 @@ impl Followers {
 
     /// Records a follower's fetch. `leader_end` is the end of what it can fetch now. Returns whether the follower
     /// belongs to this partition.
-    pub fn fetched(
+    pub(crate) fn fetched(
         &mut self,
         id: BrokerId,
         position: FollowerPosition,
@@ -254,7 +254,7 @@ impl Followers {
 
     /// Called when a follower begins to repair its log. It leaves the ISR at once, and then no longer holds back the
     /// high watermark.
-    pub fn damaged(&mut self, id: BrokerId) {
+    pub(crate) fn damaged(&mut self, id: BrokerId) {
         if let Some(follower) = self.all.iter_mut().find(|follower| follower.id == id) {
             (follower.is_damaged, follower.position.end, follower.caught_up_ms) = (true, -1, None);
         }
@@ -263,7 +263,7 @@ impl Followers {
     /// The smallest end among the replicas that count for the high watermark: `own_end` of the leader, the ISR, and the
     /// ISR that was requested. Followers that are about to join count too, since otherwise the high watermark would
     /// stay ahead of them.
-    pub fn min_end_offset(&self, own_end: i64, view: ClusterView<'_>) -> i64 {
+    pub(crate) fn min_end_offset(&self, own_end: i64, view: ClusterView<'_>) -> i64 {
         let pending_isr = |id: BrokerId| {
             self.pending_isr
                 .as_ref()
@@ -287,7 +287,7 @@ impl Followers {
     }
 
     /// The smallest log start offset among this leader's own and those of the followers that are alive.
-    pub fn min_start_offset(&self, own_start: i64, view: ClusterView<'_>) -> i64 {
+    pub(crate) fn min_start_offset(&self, own_start: i64, view: ClusterView<'_>) -> i64 {
         let alive = self
             .all
             .iter()
@@ -299,7 +299,7 @@ impl Followers {
 
     /// The in-sync follower that a consumer should read from `offset` on: of those that `is_near` accepts, the one with
     /// the most records, then the one that caught up last (Kafka: `RackAwareReplicaSelector`).
-    pub fn nearest(&self, offset: i64, is_near: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub(crate) fn nearest(&self, offset: i64, is_near: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         let has_it = |follower: &&Follower| {
             let log = follower.position.start..=follower.position.end;
             follower.in_sync && log.contains(&offset) && is_near(follower.id)
@@ -312,7 +312,7 @@ impl Followers {
     /// The ISR as it should be, with broker epochs; `None` if it is right. A follower joins once it has everything
     /// below the high watermark and up to the start of this leader's epoch, if its disk has space. It leaves once it
     /// has lagged for too long, and does not join in that state: the high watermark may be standing still.
-    pub fn desired_isr(
+    pub(crate) fn desired_isr(
         &self,
         own: (BrokerId, i64),
         own_end: i64,
@@ -360,7 +360,7 @@ impl Followers {
 
     /// The ISR to which a leader hands over when its disk is full: the in-sync followers with space. `None` if there
     /// are none, or if one of them still has to fetch the leader's last records.
-    pub fn successors(&self, own_end: i64, view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
+    pub(crate) fn successors(&self, own_end: i64, view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
         let can_lead = |follower: &&Follower| {
             follower.in_sync
                 && view.is_present(follower)
@@ -378,7 +378,11 @@ impl Followers {
 
     /// The ISR to which a leader hands over when it lacks the segments before `own_start`: the in-sync followers whose
     /// logs start first. It has no others, since the controller might elect one of those. `None` if none starts earlier.
-    pub fn starting_before(&self, own_start: i64, view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
+    pub(crate) fn starting_before(
+        &self,
+        own_start: i64,
+        view: ClusterView<'_>,
+    ) -> Option<Vec<(BrokerId, i64)>> {
         let able = self.all.iter().filter(|follower| {
             (follower.in_sync && !follower.is_damaged && (0..own_start).contains(&follower.position.start))
                 && view.is_present(follower)
@@ -391,13 +395,13 @@ impl Followers {
     }
 
     /// The offset below which all followers have reported that they lack the records; -1 while one has not fetched.
-    pub fn reported_start(&self) -> i64 {
+    pub(crate) fn reported_start(&self) -> i64 {
         let starts = self.all.iter().map(|follower| follower.position.start);
         starts.min().unwrap_or(i64::MAX)
     }
 
     /// The in-sync followers that could lead at once, with broker epochs; none while the ISR is being changed.
-    pub fn eligible_successors(&self, view: ClusterView<'_>) -> Vec<(BrokerId, i64)> {
+    pub(crate) fn eligible_successors(&self, view: ClusterView<'_>) -> Vec<(BrokerId, i64)> {
         let able = self.all.iter().filter(|_| self.pending_isr.is_none());
         let able =
             able.filter(|follower| follower.in_sync && !follower.is_damaged && view.has_space(follower));
@@ -406,7 +410,7 @@ impl Followers {
     }
 
     /// Records that the leader has requested this ISR from the controller.
-    pub fn set_pending_isr(&mut self, isr: Vec<BrokerId>, partition_epoch: i32) {
+    pub(crate) fn set_pending_isr(&mut self, isr: Vec<BrokerId>, partition_epoch: i32) {
         self.pending_isr = Some(PendingIsr {
             isr,
             partition_epoch,
@@ -415,14 +419,14 @@ impl Followers {
     }
 
     /// Called when the controller's response got lost, or was an error that leaves the state of the ISR unknown.
-    pub fn on_response_lost(&mut self) {
+    pub(crate) fn on_response_lost(&mut self) {
         if let Some(pending_isr) = &mut self.pending_isr {
             pending_isr.is_response_lost = true;
         }
     }
 
     /// Called when the controller has refused the change, or there was nothing to change.
-    pub fn refused(&mut self) {
+    pub(crate) fn refused(&mut self) {
         self.pending_isr = None;
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct HealthCounters {
 
 impl HealthCounters {
     /// Counts and logs a log that was opened with records missing.
-    pub fn on_opened(&mut self, key: LogKey, partition: &Partition) {
+    pub(crate) fn on_opened(&mut self, key: LogKey, partition: &Partition) {
         let Some(loss) = partition.log.loss() else { return };
         self.incomplete += 1;
         let ranges = loss
@@ -65,7 +65,7 @@ impl HealthCounters {
 
     /// Records whether a follower has refused the truncation that its leader's response requires.
     #[cold]
-    pub fn on_truncation(
+    pub(crate) fn on_truncation(
         &mut self,
         key: LogKey,
         partition: &mut Partition,
@@ -92,7 +92,7 @@ impl HealthCounters {
         }
     }
 
-    pub fn forget(&mut self, key: LogKey) {
+    pub(crate) fn forget(&mut self, key: LogKey) {
         self.refusing.remove(&key);
     }
 }
@@ -134,7 +134,7 @@ impl Replicas {
     }
 
     /// The numbers of replicas that are out of sync and do not get closer to their leaders, by leader.
-    pub fn stuck_replicas(&self, cx: &Context) -> BTreeMap<BrokerId, usize> {
+    pub(crate) fn stuck_replicas(&self, cx: &Context) -> BTreeMap<BrokerId, usize> {
         let mut stuck = BTreeMap::new();
         let fetchers = self
             .partitions
@@ -147,14 +147,14 @@ impl Replicas {
     }
 
     /// The topics in which new records may have taken lost offsets, sorted.
-    pub fn topics_with_reused_offsets(&self, cx: &Context) -> Vec<Str> {
+    pub(crate) fn topics_with_reused_offsets(&self, cx: &Context) -> Vec<Str> {
         let shards = self.partitions.shards();
         let topics = shards.flat_map(|shard| shard.health_counters.offset_reuse.topics(cx));
         BTreeSet::from_iter(topics).into_iter().cloned().collect()
     }
 
     /// Collects the failures for metrics and health checks.
-    pub fn storage_health(&self, cx: &Context) -> StorageHealth {
+    pub(crate) fn storage_health(&self, cx: &Context) -> StorageHealth {
         let counted = self.partitions.shards().map(|shard| &shard.health_counters);
         let refusing = counted.clone().flat_map(|counted| &counted.refusing);
         let refusing = refusing.filter_map(|key| {

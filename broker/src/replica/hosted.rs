@@ -49,12 +49,12 @@ impl HostedPartition {
     }
 
     /// Whether its log is not open yet, but can be.
-    pub fn is_unopened(&self) -> bool {
+    pub(crate) fn is_unopened(&self) -> bool {
         matches!(self, HostedPartition::Opening(_) | HostedPartition::Idle(_))
     }
 
     /// The I/O queue of its log directory.
-    pub fn io_queue(&self) -> IoQueueId {
+    pub(crate) fn io_queue(&self) -> IoQueueId {
         match self {
             HostedPartition::Idle(location) => location.io_queue,
             HostedPartition::Opening(io_queue) | HostedPartition::Failed(io_queue, _) => *io_queue,
@@ -63,7 +63,7 @@ impl HostedPartition {
     }
 
     /// Whether it stays out of service until an operator acts.
-    pub fn is_out_of_service(&self) -> bool {
+    pub(crate) fn is_out_of_service(&self) -> bool {
         match self {
             HostedPartition::Failed(..) => true,
             HostedPartition::Online(partition) => partition.log.is_offline(),
@@ -87,7 +87,7 @@ pub(crate) enum UnavailableReason {
 
 impl UnavailableReason {
     /// The error code for a client.
-    pub fn code(self) -> ErrorCode {
+    pub(crate) fn code(self) -> ErrorCode {
         match self {
             UnavailableReason::Unknown => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             UnavailableReason::NotLeader | UnavailableReason::Opening => ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -108,7 +108,7 @@ pub(super) struct PartitionMap {
 
 impl PartitionMap {
     /// A partition whose log is open, for changes.
-    pub fn online_mut(&mut self, key: &LogKey) -> Result<&mut Partition, UnavailableReason> {
+    pub(crate) fn online_mut(&mut self, key: &LogKey) -> Result<&mut Partition, UnavailableReason> {
         match self.slots.get_mut(key) {
             Some(HostedPartition::Online(partition)) if partition.log.is_offline() => {
                 Err(UnavailableReason::Failed)
@@ -121,7 +121,7 @@ impl PartitionMap {
     }
 
     /// A partition whose log is open.
-    pub fn online(&self, key: &LogKey) -> Result<&Partition, UnavailableReason> {
+    pub(crate) fn online(&self, key: &LogKey) -> Result<&Partition, UnavailableReason> {
         match self.slots.get(key) {
             Some(HostedPartition::Online(partition)) if partition.log.is_offline() => {
                 Err(UnavailableReason::Failed)
@@ -134,35 +134,35 @@ impl PartitionMap {
     }
 
     /// Sets the number of partitions of a topic; `None` if the topic is gone.
-    pub fn counts(&mut self, topic: TopicId, partitions: Option<i32>) {
+    pub(crate) fn counts(&mut self, topic: TopicId, partitions: Option<i32>) {
         match partitions {
             Some(count) => drop(self.counts.insert(topic, count)),
             None => drop(self.counts.remove(&topic)),
         }
     }
 
-    pub fn get_mut(&mut self, key: &LogKey) -> Option<&mut HostedPartition> {
+    pub(crate) fn get_mut(&mut self, key: &LogKey) -> Option<&mut HostedPartition> {
         self.slots.get_mut(key)
     }
 
-    pub fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
+    pub(crate) fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
         self.slots.get(key)
     }
 
     /// Returns the previous state of the partition, if it had one.
-    pub fn insert(&mut self, key: LogKey, slot: HostedPartition) -> Option<HostedPartition> {
+    pub(crate) fn insert(&mut self, key: LogKey, slot: HostedPartition) -> Option<HostedPartition> {
         self.slots.insert(key, slot)
     }
 
     /// Remembers a batch that is refused because its log is not open yet.
-    pub fn refuse_unopened(&mut self, key: LogKey, header: &BatchHeader) {
+    pub(crate) fn refuse_unopened(&mut self, key: LogKey, header: &BatchHeader) {
         if header.has_producer_id() && self.refused.len() < REFUSED_MAX {
             self.refused.entry((key, header.producer_id)).or_insert(*header);
         }
     }
 
     /// Takes the batches that were refused before a log was open.
-    pub fn take_refused(&mut self, key: LogKey) -> Vec<BatchHeader> {
+    pub(crate) fn take_refused(&mut self, key: LogKey) -> Vec<BatchHeader> {
         let of_log = (key, i64::MIN)..=(key, i64::MAX);
         self.refused
             .extract_if(of_log, |_, _| true)
@@ -170,13 +170,16 @@ impl PartitionMap {
             .collect()
     }
 
-    pub fn remove(&mut self, key: &LogKey) -> Option<HostedPartition> {
+    pub(crate) fn remove(&mut self, key: &LogKey) -> Option<HostedPartition> {
         self.take_refused(*key);
         self.slots.remove(key)
     }
 
     /// The partitions after `after`, or all, in order.
-    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
+    pub(crate) fn iter_after(
+        &self,
+        after: Option<LogKey>,
+    ) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         self.slots.range((after.map_or(Unbounded, Excluded), Unbounded))
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct IdleTurns {
 
 impl IdleTurns {
     /// Returns the end of a wait that begins now, and may last `wait_ms`.
-    pub fn take(&mut self, now_ms: u64, wait_ms: u64) -> u64 {
+    pub(crate) fn take(&mut self, now_ms: u64, wait_ms: u64) -> u64 {
         if self.is_closed {
             return now_ms + wait_ms.min(USUAL_WAIT_MS);
         }
@@ -41,7 +41,7 @@ impl IdleTurns {
         self.last_ms.max(now_ms + USUAL_WAIT_MS).min(now_ms + wait_ms)
     }
 
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.is_closed = true;
     }
 }

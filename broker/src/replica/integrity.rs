@@ -73,23 +73,23 @@ pub(crate) enum TruncationRefusal {
 
 impl LogIntegrity {
     /// Whether the controller counts on this replica to have all committed records, or may be about to.
-    pub fn is_relied_on(&self, state: &PartitionState, broker: BrokerId) -> bool {
+    pub(crate) fn is_relied_on(&self, state: &PartitionState, broker: BrokerId) -> bool {
         let may_join = state.leader != NO_LEADER && self.fetched_in_epoch == Some(state.leader_epoch);
         may_join || state.isr.contains(&broker) || state.elr().contains(&broker)
     }
 
     /// Counts a response of a leader that lacks records. Returns whether it is too early to conclude that it will stay so.
-    pub fn waits_for_leader(&mut self) -> bool {
+    pub(crate) fn waits_for_leader(&mut self) -> bool {
         self.short_responses = self.short_responses.saturating_add(1);
         self.short_responses <= SHORT_RESPONSES_MAX
     }
 
     /// Called when a leader epoch begins.
-    pub fn on_new_epoch(&mut self) {
+    pub(crate) fn on_new_epoch(&mut self) {
         (self.refusal, self.short_responses, self.is_outdated) = (None, 0, false);
     }
 
-    pub fn wants_other_leader(&self) -> bool {
+    pub(crate) fn wants_other_leader(&self) -> bool {
         self.refusal == Some(TruncationRefusal::LeaderIsBehind)
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct IsrUpdates {
 
 impl IsrUpdates {
     /// Records whether this broker leads a partition that has followers.
-    pub fn leads(&mut self, key: LogKey, has_followers: bool) {
+    pub(crate) fn leads(&mut self, key: LogKey, has_followers: bool) {
         if has_followers {
             self.led.insert(key);
         } else {
@@ -54,28 +54,28 @@ impl IsrUpdates {
     }
 
     /// The partitions that this broker leads and others follow.
-    pub fn led(&self) -> impl Iterator<Item = &LogKey> {
+    pub(crate) fn led(&self) -> impl Iterator<Item = &LogKey> {
         self.led.iter()
     }
 
     /// Marks a partition whose ISR may have to change.
-    pub fn check(&mut self, key: LogKey) {
+    pub(crate) fn check(&mut self, key: LogKey) {
         self.dirty.insert(key);
     }
 
     /// Marks a partition that is out of service. If this broker leads it, it requests an ISR without itself.
-    pub fn resign(&mut self, key: LogKey) {
+    pub(crate) fn resign(&mut self, key: LogKey) {
         self.leads(key, false);
         self.dirty.insert(key);
     }
 
     /// Schedules a check of all partitions that this broker leads. Called when a broker's disk becomes full, or has
     /// space again.
-    pub fn check_soon(&mut self, now_ms: u64) {
+    pub(crate) fn check_soon(&mut self, now_ms: u64) {
         (self.check.at_ms, self.check.cursor) = (now_ms, None);
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let check_ms = (!self.led.is_empty()).then_some(self.check.at_ms);
         let asks = !self.dirty.is_empty() && self.in_flight.is_empty();
         check_ms.into_iter().chain(asks.then_some(self.retry_ms)).min()
@@ -84,7 +84,7 @@ impl IsrUpdates {
 
 impl ReplicaShard {
     /// Records a follower's fetch.
-    pub fn update_follower(
+    pub(crate) fn update_follower(
         &mut self,
         cx: &mut Context,
         key: LogKey,
@@ -121,7 +121,7 @@ impl Replicas {
     }
 
     /// Asks the controller to change the ISRs that are out of date. Only one request is in flight at a time.
-    pub fn request_isr_changes(&mut self, cx: &mut Context) {
+    pub(crate) fn request_isr_changes(&mut self, cx: &mut Context) {
         if self.isrs.dirty.is_empty()
             || !self.isrs.in_flight.is_empty()
             || cx.now.elapsed_ms < self.isrs.retry_ms
@@ -181,7 +181,7 @@ impl Replicas {
     }
 
     /// Handles the controller's response. New ISRs arrive with the metadata.
-    pub fn on_isr(&mut self, cx: &mut Context, response: Result<ControllerResponse, ErrorCode>) {
+    pub(crate) fn on_isr(&mut self, cx: &mut Context, response: Result<ControllerResponse, ErrorCode>) {
         let in_flight = std::mem::take(&mut self.isrs.in_flight);
         let results = match response {
             Ok(ControllerResponse::AlterIsr(results)) => {
@@ -224,7 +224,7 @@ impl Replicas {
         }
     }
 
-    pub fn failed_isr_updates(&self) -> u64 {
+    pub(crate) fn failed_isr_updates(&self) -> u64 {
         self.isrs.failures
     }
 

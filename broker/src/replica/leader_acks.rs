@@ -40,7 +40,7 @@ pub(crate) struct LeaderAcks {
 
 impl LeaderAcks {
     /// The state after a restart, from the checkpoint.
-    pub fn recovered(acknowledged_end: i64) -> LeaderAcks {
+    pub(crate) fn recovered(acknowledged_end: i64) -> LeaderAcks {
         LeaderAcks {
             acknowledged_end,
             ..LeaderAcks::default()
@@ -48,17 +48,17 @@ impl LeaderAcks {
     }
 
     /// A truncation below this offset loses acknowledged records.
-    pub fn acknowledged_end(&self) -> i64 {
+    pub(crate) fn acknowledged_end(&self) -> i64 {
         self.acknowledged_end
     }
 
     /// Whether written batches wait for the high watermark or for a lease.
-    pub fn has_waiting_batches(&self) -> bool {
+    pub(crate) fn has_waiting_batches(&self) -> bool {
         self.stall.is_some()
     }
 
     /// Called when the log has lost its records from `end` on. Other records will get their offsets.
-    pub fn truncate(&mut self, end: i64) {
+    pub(crate) fn truncate(&mut self, end: i64) {
         self.waiting_ends.retain(|waiting| *waiting <= end);
         self.stall = None;
         self.acknowledged_end = self.acknowledged_end.min(end);
@@ -82,7 +82,7 @@ impl Partition {
     }
 
     /// Whether this leader is likely to acknowledge further records that its followers lack.
-    pub fn takes_leader_acks(&self, cx: &Context) -> bool {
+    pub(crate) fn takes_leader_acks(&self, cx: &Context) -> bool {
         self.leads() && self.replicas > 1 && cx.now.elapsed_ms < self.leader_acks.in_use_until_ms
     }
 

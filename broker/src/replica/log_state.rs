@@ -15,7 +15,7 @@ pub(crate) struct ReplicaLogState {
 
 impl ReplicaLogState {
     /// A state that says only where the records resume, if the log has lost its oldest segments.
-    pub fn with_lost_end(lost_end: Option<i64>) -> ReplicaLogState {
+    pub(crate) fn with_lost_end(lost_end: Option<i64>) -> ReplicaLogState {
         ReplicaLogState {
             lost_end,
             ..ReplicaLogState::default()
@@ -23,7 +23,7 @@ impl ReplicaLogState {
     }
 
     /// The state of the replica that has sent this response.
-    pub fn read_from(data: &PartitionData) -> ReplicaLogState {
+    pub(crate) fn read_from(data: &PartitionData) -> ReplicaLogState {
         let extension = &data.extension;
         let known = |offset: i64| (offset >= 0).then_some(offset);
         ReplicaLogState {
@@ -34,7 +34,7 @@ impl ReplicaLogState {
     }
 
     /// Adds the state to a response.
-    pub fn write_to(self, data: &mut PartitionData) {
+    pub(crate) fn write_to(self, data: &mut PartitionData) {
         data.extension = PartitionExtension {
             replicated_end: self.replicated_end.unwrap_or(-1),
             lacks_expirable: self.lacks_expirable,

@@ -54,7 +54,7 @@ pub(super) struct Sweep {
 impl Sweep {
     /// The next partition, if the sweep is due and the budget is not used up. `after` finds it. Sweeps begin every
     /// `interval_ms`.
-    pub fn next(
+    pub(crate) fn next(
         &mut self,
         cx: &mut Context,
         (walk, interval_ms): (BackgroundTask, u64),
@@ -75,7 +75,7 @@ impl Sweep {
     }
 
     /// Makes the next sweep due at this time. One that is underway ends first.
-    pub fn schedule_by(&mut self, at_ms: u64) {
+    pub(crate) fn schedule_by(&mut self, at_ms: u64) {
         self.again_ms = at_ms;
         if self.cursor.is_none() {
             self.at_ms = at_ms;
@@ -113,7 +113,7 @@ pub(super) enum ShutdownPhase {
 
 impl MaintenanceSchedule {
     /// All work is due at the first event.
-    pub fn new() -> MaintenanceSchedule {
+    pub(crate) fn new() -> MaintenanceSchedule {
         MaintenanceSchedule {
             retention: Sweep::default(),
             producers: Sweep::default(),
@@ -131,7 +131,7 @@ impl MaintenanceSchedule {
         }
     }
 
-    pub fn next_deadline_ms(&self) -> u64 {
+    pub(crate) fn next_deadline_ms(&self) -> u64 {
         let flush_ms = self.flushes.first_ms().unwrap_or(u64::MAX);
         self.retention
             .at_ms
@@ -144,7 +144,7 @@ impl MaintenanceSchedule {
 
     /// Called when records became durable. Schedules a checkpoint, which saves recovery work after a crash. Writing it
     /// visits all partitions, so the delay grows with their number.
-    pub fn synced(&mut self, now_ms: u64, partitions: usize) {
+    pub(crate) fn synced(&mut self, now_ms: u64, partitions: usize) {
         let soon_ms = now_ms + SYNCED_CHECKPOINT_MS + partitions as u64 / 2;
         self.checkpoint_ms = self.checkpoint_ms.min(soon_ms);
     }

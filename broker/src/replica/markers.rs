@@ -21,7 +21,7 @@ pub(super) struct QueuedMarker {
 
 impl Replicas {
     /// Hands a marker to the shard of its partition. A [`ControlEvent::MarkerWritten`] with `number` follows.
-    pub fn queue_marker(&mut self, key: LogKey, marker: Marker, number: u64) -> Result<(), ErrorCode> {
+    pub(crate) fn queue_marker(&mut self, key: LogKey, marker: Marker, number: u64) -> Result<(), ErrorCode> {
         let shard = self.shard_of_mut(&key);
         shard.leader(&key)?;
         shard.markers.push_back(QueuedMarker { key, marker, number });
@@ -32,7 +32,7 @@ impl Replicas {
 impl ReplicaShard {
     /// Appends the queued markers. Each is reported once it is committed or has failed.
     #[inline]
-    pub fn write_queued_markers(&mut self, cx: &mut Context) {
+    pub(crate) fn write_queued_markers(&mut self, cx: &mut Context) {
         while let Some(QueuedMarker { key, marker, number }) = self.markers.pop_front() {
             self.write_marker(cx, key, &marker, number);
         }

@@ -21,7 +21,7 @@ use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 impl Replicas {
     /// Called at startup: assigns a log directory to each partition that the metadata gives this broker.
-    pub fn begin(&mut self, cx: &mut Context) {
+    pub(crate) fn begin(&mut self, cx: &mut Context) {
         let topics: Vec<Arc<Topic>> = cx.image.topics().cloned().collect();
         for topic in topics {
             self.host(cx, None, &topic, 0..partition_count(&topic));
@@ -33,7 +33,7 @@ impl Replicas {
     }
 
     /// Applies a metadata delta. The context already has the image after it.
-    pub fn apply_metadata(&mut self, cx: &mut Context, delta: &MetadataDelta) {
+    pub(crate) fn apply_metadata(&mut self, cx: &mut Context, delta: &MetadataDelta) {
         self.apply_tiers(cx, delta);
         for topic in delta.deleted_topics() {
             self.forget(cx, topic);
@@ -112,7 +112,7 @@ impl Replicas {
     }
 
     /// Resolves the settings of all topics again, after broker settings that they may inherit have changed.
-    pub fn reconfigure_all(&mut self, cx: &mut Context) {
+    pub(crate) fn reconfigure_all(&mut self, cx: &mut Context) {
         let topics: Vec<Arc<Topic>> = cx.image.topics().cloned().collect();
         for topic in topics {
             self.reconfigure(cx, &topic);

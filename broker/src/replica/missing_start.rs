@@ -33,7 +33,7 @@ pub(super) struct LogRefill {
 
 impl LogRefills {
     /// The number of logs that wait for segments which another replica may have.
-    pub fn awaited(&self) -> usize {
+    pub(crate) fn awaited(&self) -> usize {
         self.all.values().filter(|refill| refill.is_awaited).count()
     }
 }

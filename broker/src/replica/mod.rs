@@ -88,7 +88,7 @@ use open_queue::OpenQueue;
 pub(crate) use partition::{Marker, Partition, is_replicated};
 use partitions::HostedPartitions;
 pub(crate) use recent_changes::RecentChanges;
-pub use repair::DamageCounts;
+pub(crate) use repair::DamageCounts;
 use repair::LogRepairs;
 pub(crate) use repair::requests::{PROBE_EPOCH, REPAIR_EPOCH};
 use scrubbing::Scrubber;
@@ -99,7 +99,7 @@ pub use tier::TierMetrics;
 pub(crate) use tier::offsets::{CompactionProgress, ReadPurpose};
 use tier::{BlockCache, TierManager};
 use topic_counters::TopicCounterMap;
-pub use topic_counters::{LeaderAndIsrChanges, Traffic};
+pub(crate) use topic_counters::{LeaderAndIsrChanges, Traffic};
 
 use crate::base::deadlines::earliest;
 use crate::base::ids::Waiter;
@@ -208,7 +208,12 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     /// Creates an instance without partitions. [`Replicas::begin`] adds them.
-    pub fn new(dirs: LogDirs, config: &BrokerConfig, memory: &MemoryLedger, sharding: Sharding) -> Replicas {
+    pub(crate) fn new(
+        dirs: LogDirs,
+        config: &BrokerConfig,
+        memory: &MemoryLedger,
+        sharding: Sharding,
+    ) -> Replicas {
         let (tiers, throttles) = (TierManager::default(), LeafMutex::default());
         let buffer_bytes = config.record_buffer_bytes();
         let idle_turns = LeafMutex::default();
@@ -254,40 +259,40 @@ impl Replicas {
         }
     }
 
-    pub fn dirs(&self) -> &LogDirs {
+    pub(crate) fn dirs(&self) -> &LogDirs {
         &self.dirs
     }
 
-    pub fn dirs_mut(&mut self) -> &mut LogDirs {
+    pub(crate) fn dirs_mut(&mut self) -> &mut LogDirs {
         &mut self.dirs
     }
 
     // ---- shards
 
-    pub fn sharding(&self) -> Sharding {
+    pub(crate) fn sharding(&self) -> Sharding {
         self.partitions.sharding()
     }
 
     /// The shard of a partition. It is borrowed until the event is over.
-    pub fn shard_of(&self, key: &LogKey) -> &ReplicaShard {
+    pub(crate) fn shard_of(&self, key: &LogKey) -> &ReplicaShard {
         self.partitions.shard_of(key)
     }
 
-    pub fn shard_of_mut(&mut self, key: &LogKey) -> &mut ReplicaShard {
+    pub(crate) fn shard_of_mut(&mut self, key: &LogKey) -> &mut ReplicaShard {
         self.partitions.shard_of_mut(key)
     }
 
-    pub fn shards(&self) -> &HostedPartitions {
+    pub(crate) fn shards(&self) -> &HostedPartitions {
         &self.partitions
     }
 
-    pub fn shards_mut(&mut self) -> &mut HostedPartitions {
+    pub(crate) fn shards_mut(&mut self) -> &mut HostedPartitions {
         &mut self.partitions
     }
 
     /// Sends the shards the changes to the control plane's context and to the log directories. Call it at the end of
     /// each event.
-    pub fn update_shards(&mut self, cx: &Context) {
+    pub(crate) fn update_shards(&mut self, cx: &Context) {
         let full = self.dirs.iter().filter(|disk| !disk.space_state.has_space());
         let full: BTreeMap<IoQueueId, SpaceState> =
             full.map(|disk| (disk.io_queue, disk.space_state)).collect();
@@ -307,17 +312,17 @@ impl Replicas {
     // ---- partitions
 
     /// A partition that this broker leads and serves.
-    pub fn leader(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
+    pub(crate) fn leader(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
         self.shard_of(key).leader(key)
     }
 
     /// A partition that this broker serves, as leader or follower.
-    pub fn replica(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
+    pub(crate) fn replica(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
         self.partitions.online(key).map_err(UnavailableReason::code)
     }
 
     /// Transactions that were open when the log of a partition was opened; each is returned once.
-    pub fn take_left_open(&mut self, key: LogKey) -> Vec<ProducerState> {
+    pub(crate) fn take_left_open(&mut self, key: LogKey) -> Vec<ProducerState> {
         let partition = self.leader_mut(&key);
         partition.map_or_else(
             |_| Vec::new(),
@@ -326,54 +331,57 @@ impl Replicas {
     }
 
     /// Like [`Replicas::leader`], for changes.
-    pub fn leader_mut(&mut self, key: &LogKey) -> Result<&mut Partition, ErrorCode> {
+    pub(crate) fn leader_mut(&mut self, key: &LogKey) -> Result<&mut Partition, ErrorCode> {
         self.shard_of_mut(key).leader_mut(key)
     }
 
     /// The state of a partition of this broker, as leader or follower.
-    pub fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
+    pub(crate) fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
         self.partitions.get(key)
     }
 
     /// The partitions of this broker after `after`, or all.
-    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
+    pub(crate) fn iter_after(
+        &self,
+        after: Option<LogKey>,
+    ) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         self.partitions.iter_after(after)
     }
 
     /// The metrics of topics with open logs.
-    pub fn counter_map(&self) -> &TopicCounterMap {
+    pub(crate) fn counter_map(&self) -> &TopicCounterMap {
         &self.counter_map
     }
 
     /// The number of partitions that are out of service and have no open log, for each topic that has any.
-    pub fn failed(&self) -> &BTreeMap<TopicId, usize> {
+    pub(crate) fn failed(&self) -> &BTreeMap<TopicId, usize> {
         self.partitions.failed()
     }
 
     /// Counts of leader and ISR changes of partitions that this broker leads.
-    pub fn changes(&self) -> LeaderAndIsrChanges {
+    pub(crate) fn changes(&self) -> LeaderAndIsrChanges {
         self.changes
     }
 
     /// The number of logs that are being opened.
-    pub fn opening(&self) -> usize {
+    pub(crate) fn opening(&self) -> usize {
         self.partitions.opening()
     }
 
     /// Whether logs are being opened or wait for that.
-    pub fn is_opening(&self) -> bool {
+    pub(crate) fn is_opening(&self) -> bool {
         self.partitions.opening() > 0 || !self.openings.is_empty()
     }
 
     /// Whether the connection to a leader that this broker fetches from has just failed. Most likely the leader is
     /// gone, and the controller is about to elect another.
-    pub fn has_lost(&self, leader: BrokerId) -> bool {
+    pub(crate) fn has_lost(&self, leader: BrokerId) -> bool {
         let has_lost = |shard: &ReplicaShard| shard.fetching.has_lost(leader);
         self.suspected_leaders.contains(&leader) && self.partitions.shards().any(has_lost)
     }
 
     /// Bytes of the newest batches of all logs, which are kept in memory.
-    pub fn tail_bytes(&self) -> usize {
+    pub(crate) fn tail_bytes(&self) -> usize {
         self.partitions.shards().map(|shard| shard.tail.bytes()).sum()
     }
 
@@ -381,7 +389,7 @@ impl Replicas {
 
     /// Makes `waiter` wait until partitions reach their levels, with one `Notification::Settled` at the end. None of
     /// `levels` may be reached already.
-    pub fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, WaitTarget)>, wait_limit: WaitLimit) {
+    pub(crate) fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, WaitTarget)>, wait_limit: WaitLimit) {
         for (key, _) in &levels {
             self.watch(*key);
         }
@@ -389,7 +397,7 @@ impl Replicas {
     }
 
     /// Asks for a `Notification::Committed` when a partition advances the next time. Internal topics get one for each commit.
-    pub fn watch(&mut self, key: LogKey) {
+    pub(crate) fn watch(&mut self, key: LogKey) {
         let shard = self.shard_of_mut(&key);
         if shard.partitions.get(&key).is_some() {
             shard.watched.insert(key);
@@ -397,18 +405,18 @@ impl Replicas {
     }
 
     /// Drops the waiting requests of a closed connection.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.waiting.disconnect(connection);
     }
 
     /// Reports the waits whose deadline has passed.
-    pub fn expire(&mut self, cx: &mut Context) {
+    pub(crate) fn expire(&mut self, cx: &mut Context) {
         for settled in self.waiting.expire(cx.now.elapsed_ms) {
             cx.settle(settled);
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
             self.waiting.next_deadline_ms(),
             self.isrs.next_deadline_ms(),

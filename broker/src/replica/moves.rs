@@ -95,7 +95,7 @@ pub(crate) struct FutureReplica {
 }
 
 impl LogDirMoves {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let held = self.current.as_ref().and_then(|current| match current.stage {
             MoveStage::Holding(until_ms) | MoveStage::Completing(until_ms) => Some(until_ms),
             MoveStage::Copying | MoveStage::Switching => None,
@@ -104,18 +104,18 @@ impl LogDirMoves {
     }
 
     /// Whether a partition's files are being copied. A compaction would make that work useless.
-    pub fn is_current(&self, key: LogKey) -> bool {
+    pub(crate) fn is_current(&self, key: LogKey) -> bool {
         self.current.as_ref().is_some_and(|current| current.key == key)
     }
 
     /// The partition whose log is between two directories. Nothing else may open or remove its files.
-    pub fn switching(&self) -> Option<LogKey> {
+    pub(crate) fn switching(&self) -> Option<LogKey> {
         let current = self.current.as_ref()?;
         (current.stage == MoveStage::Switching).then_some(current.key)
     }
 
     /// Whether a partition has left the broker during its switch, and its log is still to be removed.
-    pub fn has_dropped(&self, key: LogKey) -> bool {
+    pub(crate) fn has_dropped(&self, key: LogKey) -> bool {
         let current = self.current.as_ref();
         current.is_some_and(|current| current.key == key && current.dropped.is_some())
     }
@@ -136,7 +136,7 @@ impl Replicas {
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the partition is out of service, or the directory is full.
-    pub fn move_to(
+    pub(crate) fn move_to(
         &mut self,
         cx: &mut Context,
         key: LogKey,
@@ -216,7 +216,7 @@ impl Replicas {
     }
 
     /// The copy of a partition, if it moves.
-    pub fn future_replica(&self, key: LogKey) -> Option<FutureReplica> {
+    pub(crate) fn future_replica(&self, key: LogKey) -> Option<FutureReplica> {
         let io_queue = self.moves.get(key)?.to;
         let current = self.moves.current.as_ref();
         let current = current.filter(|current| current.key == key && current.log_move.to == io_queue);
@@ -286,7 +286,7 @@ impl Replicas {
     // ---- steps
 
     /// Does what is due for the moves. Called after every event.
-    pub fn move_logs(&mut self, cx: &mut Context) {
+    pub(crate) fn move_logs(&mut self, cx: &mut Context) {
         let (now_ms, stops) = (cx.now.elapsed_ms, !matches!(self.closing, ShutdownPhase::No));
         self.moves.throttled_until_ms = None;
         self.moves.pause_until_ms.take_if(|until_ms| *until_ms <= now_ms);
@@ -521,7 +521,7 @@ impl Replicas {
     // ---- results
 
     /// Handles the result of a move's job.
-    pub fn on_moved(&mut self, cx: &mut Context, MoveDone { io_queue, outcome }: MoveDone) {
+    pub(crate) fn on_moved(&mut self, cx: &mut Context, MoveDone { io_queue, outcome }: MoveDone) {
         self.moves.has_job = false;
         // The move may have been cancelled meanwhile.
         let key = self.moves.job_for.take().and_then(|(key, copy)| {

@@ -30,7 +30,7 @@ pub(super) struct OffsetReuse(BTreeMap<Str, u64>);
 
 impl OffsetReuse {
     /// Called after each append of a producer. Without a new record, no consumer can skip one.
-    pub fn on_appended(&mut self, cx: &Context, partition: &mut Partition) {
+    pub(crate) fn on_appended(&mut self, cx: &Context, partition: &mut Partition) {
         if std::mem::replace(&mut partition.epoch_loss.has_appended, true) {
             return;
         }
@@ -49,7 +49,7 @@ impl OffsetReuse {
     }
 
     /// The topics whose report has not ended, unless they were deleted.
-    pub fn topics<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = &'a Str> {
+    pub(crate) fn topics<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = &'a Str> {
         let current = self
             .0
             .iter()

@@ -20,23 +20,23 @@ pub(crate) struct OpenQueue {
 
 impl OpenQueue {
     /// Queues the logs that one request needs.
-    pub fn queue_for_request(&mut self, keys: VecDeque<LogKey>) {
+    pub(crate) fn queue_for_request(&mut self, keys: VecDeque<LogKey>) {
         if !keys.is_empty() {
             self.by_request.push_back(keys);
         }
     }
 
     /// Queues a log that the broker itself needs.
-    pub fn queue_for_broker(&mut self, key: LogKey) {
+    pub(crate) fn queue_for_broker(&mut self, key: LogKey) {
         self.own.push_back(key);
     }
 
-    pub fn queue_for_marker(&mut self, key: LogKey) {
+    pub(crate) fn queue_for_marker(&mut self, key: LogKey) {
         self.for_markers.insert(key);
     }
 
     /// The next log. It may have been opened for another request already.
-    pub fn next(&mut self) -> Option<LogKey> {
+    pub(crate) fn next(&mut self) -> Option<LogKey> {
         self.was_own = self.has_own() && (!self.was_own || self.by_request.is_empty());
         if self.was_own {
             return self.own.pop_front().or_else(|| self.for_markers.pop_first());
@@ -47,7 +47,7 @@ impl OpenQueue {
         key
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_request.is_empty() && !self.has_own()
     }
 

@@ -51,7 +51,7 @@ const PROGRESS_MS: u64 = 5_000;
 impl Replicas {
     /// Makes `waiter` wait until each of these logs is open or cannot be opened, or until the timeout. Returns `false`
     /// if there is nothing to wait for.
-    pub fn wait_until_open(
+    pub(crate) fn wait_until_open(
         &mut self,
         cx: &mut Context,
         waiter: Waiter,
@@ -75,7 +75,7 @@ impl Replicas {
 
     /// Like [`Replicas::wait_until_open`], for new topics: a client usually writes to them next. With very many new
     /// logs, each is created at its first write.
-    pub fn wait_until_topics_open(
+    pub(crate) fn wait_until_topics_open(
         &mut self,
         cx: &mut Context,
         waiter: Waiter,
@@ -93,28 +93,28 @@ impl Replicas {
     }
 
     /// Queues logs to be opened.
-    pub fn queue_open(&mut self, keys: impl IntoIterator<Item = LogKey>) {
+    pub(crate) fn queue_open(&mut self, keys: impl IntoIterator<Item = LogKey>) {
         let is_idle = |key: &LogKey| matches!(self.partitions.get(key), Some(HostedPartition::Idle(_)));
         let idle = keys.into_iter().filter(is_idle).collect();
         self.openings.queue_for_request(idle);
     }
 
     /// Queues a log that the broker itself needs to be opened.
-    pub fn queue_for_broker(&mut self, key: LogKey) {
+    pub(crate) fn queue_for_broker(&mut self, key: LogKey) {
         if matches!(self.partitions.get(&key), Some(HostedPartition::Idle(_))) {
             self.openings.queue_for_broker(key);
         }
     }
 
     /// Queues a log to be opened for a transaction marker. Each retry of the marker may call this again.
-    pub fn queue_for_marker(&mut self, key: LogKey) {
+    pub(crate) fn queue_for_marker(&mut self, key: LogKey) {
         if matches!(self.partitions.get(&key), Some(HostedPartition::Idle(_))) {
             self.openings.queue_for_marker(key);
         }
     }
 
     /// Starts to open the next queued logs, unless too many are being opened.
-    pub fn open_queued(&mut self, cx: &mut Context) {
+    pub(crate) fn open_queued(&mut self, cx: &mut Context) {
         while self.partitions.opening() < self.opening_max(cx, OPENING_MAX)
             && let Some(key) = self.openings.next()
         {
@@ -236,7 +236,7 @@ impl Replicas {
     }
 
     /// A job has opened a log, or failed to.
-    pub fn on_opened(&mut self, cx: &mut Context, opened: OpenDone) {
+    pub(crate) fn on_opened(&mut self, cx: &mut Context, opened: OpenDone) {
         let OpenDone {
             key,
             name,

@@ -197,7 +197,7 @@ impl Partition {
     /// Takes over a log that was just opened. If this is the only replica, all recovered records count as committed, as
     /// no other broker knows more. Otherwise the high watermark comes from the checkpoint, until the leader or the
     /// followers know better.
-    pub fn new(
+    pub(crate) fn new(
         topic: Str,
         (io_queue, directory): (IoQueueId, Uuid),
         state: &klamm_consensus::PartitionState,
@@ -274,7 +274,7 @@ impl Partition {
     /// `Partition.effectiveMinIsr`). Unlike in Kafka, those that a reassignment adds do not count: a partition with one
     /// replica would refuse records for as long as it is copied. The controller chooses eligible replicas by the same
     /// rule.
-    pub fn in_sync_replicas_min(&self) -> usize {
+    pub(crate) fn in_sync_replicas_min(&self) -> usize {
         let settled = self.replicas.saturating_sub(self.adding).max(1);
         let requested = settled.min(self.config.min_insync_replicas as usize);
         match self.is_min_isr_set {
@@ -284,7 +284,7 @@ impl Partition {
     }
 
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
-    pub fn follow_metadata(
+    pub(crate) fn follow_metadata(
         &mut self,
         state: &klamm_consensus::PartitionState,
         broker: BrokerId,
@@ -364,42 +364,42 @@ impl Partition {
     }
 
     /// See [`is_replicated`].
-    pub fn is_replicated(&self) -> bool {
+    pub(crate) fn is_replicated(&self) -> bool {
         self.replicas > self.adding + 1
     }
 
     /// Whether it belongs to a standby that no drill has opened.
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.settled_end.is_some() && self.drill != Some(DrillMode::Open)
     }
 
     /// Whether this cluster's coordinators end its transactions, unlike those of a mirror or a standby.
-    pub fn has_own_transactions(&self) -> bool {
+    pub(crate) fn has_own_transactions(&self) -> bool {
         !self.config.is_mirror && !self.is_read_only()
     }
 
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.role == Role::Leader
     }
 
     /// Whether this replica serves requests as the leader.
-    pub fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.leads() && !self.is_stepping_down
     }
 
     /// The end of what this replica has written, as durably as the topic asks.
-    pub fn written(&self) -> i64 {
+    pub(crate) fn written(&self) -> i64 {
         self.log.acknowledged_end().max(self.high_watermark)
     }
 
     /// The end of what followers may fetch. It includes records that wait for a sync here, so that all replicas sync at the
     /// same time. A leader that loses them in a power cut returns in a new epoch.
-    pub fn fetchable_end(&self) -> i64 {
+    pub(crate) fn fetchable_end(&self) -> i64 {
         self.log.written_end().max(self.high_watermark)
     }
 
     /// The end of what every in-sync replica has. Consumers read nothing beyond it.
-    pub fn high_watermark(&self) -> i64 {
+    pub(crate) fn high_watermark(&self) -> i64 {
         self.high_watermark
     }
 
@@ -412,7 +412,7 @@ impl Partition {
     ///
     /// With a tier, tombstones and markers stay on the disk in any case: the tier may have the records that they apply
     /// to.
-    pub fn replicated_end(&self) -> i64 {
+    pub(crate) fn replicated_end(&self) -> i64 {
         match self.role {
             _ if self.is_tiered() => -1,
             _ if self.in_sync_replicas < self.replicas => -1,
@@ -422,13 +422,13 @@ impl Partition {
     }
 
     /// The end of what read_committed consumers may read: no record below it belongs to an open transaction.
-    pub fn last_stable_offset(&self) -> i64 {
+    pub(crate) fn last_stable_offset(&self) -> i64 {
         self.log.last_stable_offset(self.high_watermark)
     }
 
     /// Updates the partition's metrics. Call it when the role, the ISR, the settings or the high watermark have
     /// changed. Changes of the log need no call: each ends in `on_log_done`, which calls it.
-    pub fn update_metrics(&mut self) {
+    pub(crate) fn update_metrics(&mut self) {
         // Timestamps of records cannot tell how old a transaction is: a producer may write old ones.
         let is_held_back = self.leads() && self.last_stable_offset() < self.high_watermark;
         self.counters.set(PartitionGauges {
@@ -440,7 +440,7 @@ impl Partition {
     }
 
     /// Checks the leader epoch that a client sends, -1 for none.
-    pub fn check_epoch(&self, known_epoch: i32) -> Result<(), ErrorCode> {
+    pub(crate) fn check_epoch(&self, known_epoch: i32) -> Result<(), ErrorCode> {
         match known_epoch {
             -1 => Ok(()),
             epoch if epoch < self.leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
@@ -450,7 +450,7 @@ impl Partition {
     }
 
     /// Appends a batch unchanged.
-    pub fn append(
+    pub(crate) fn append(
         &mut self,
         batch: Batch,
         now_ms: i64,
@@ -472,7 +472,7 @@ impl Partition {
     }
 
     /// Handles an I/O completion for the partition's log.
-    pub fn on_log_done(&mut self, done: IoCompletion, jobs: &mut Vec<IoJob>) -> IoOutcome {
+    pub(crate) fn on_log_done(&mut self, done: IoCompletion, jobs: &mut Vec<IoJob>) -> IoOutcome {
         let LogProgress {
             lost_from,
             offline,
@@ -513,7 +513,7 @@ impl Partition {
     }
 
     /// Updates the end of what is written and the high watermark; `None` if neither has grown.
-    pub fn advance(&mut self, view: ClusterView<'_>) -> Option<OffsetProgress> {
+    pub(crate) fn advance(&mut self, view: ClusterView<'_>) -> Option<OffsetProgress> {
         let written = self.log.acknowledged_end();
         assert!(
             written <= self.log.log_end_offset(),
@@ -592,12 +592,16 @@ impl Partition {
     }
 
     /// The offset before which no live replica has records (Kafka: `Partition.lowWatermarkIfLeader`).
-    pub fn low_watermark(&self, view: ClusterView<'_>) -> i64 {
+    pub(crate) fn low_watermark(&self, view: ClusterView<'_>) -> i64 {
         self.followers.min_start_offset(self.durable_start(), view)
     }
 
     /// The ISR as it should be, with broker epochs; `None` if it is right. `own` is this broker and its epoch.
-    pub fn desired_isr(&self, own: (BrokerId, i64), view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
+    pub(crate) fn desired_isr(
+        &self,
+        own: (BrokerId, i64),
+        view: ClusterView<'_>,
+    ) -> Option<Vec<(BrokerId, i64)>> {
         if !self.leads() || self.followers.is_empty() {
             return None;
         }
@@ -628,7 +632,7 @@ impl Partition {
     }
 
     /// Whether this leader was elected so recently that it may not know the high watermark yet (KIP-207).
-    pub fn is_catching_up(&self) -> bool {
+    pub(crate) fn is_catching_up(&self) -> bool {
         self.leads() && self.high_watermark < self.epoch_start && !self.followers.is_empty()
     }
 
@@ -637,7 +641,7 @@ impl Partition {
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if this log knows no such epoch.
-    pub fn diverges(&self, offset: i64, last_epoch: i32) -> Result<Option<(i32, i64)>, ErrorCode> {
+    pub(crate) fn diverges(&self, offset: i64, last_epoch: i32) -> Result<Option<(i32, i64)>, ErrorCode> {
         if last_epoch < 0 || PlantedBug::IgnoredDivergence.is_on() {
             return Ok(None);
         }
@@ -649,7 +653,7 @@ impl Partition {
     }
 
     /// The partition's entries in the checkpoints.
-    pub fn points(&self) -> CheckpointEntry {
+    pub(crate) fn points(&self) -> CheckpointEntry {
         CheckpointEntry {
             recovery_point: self.log.recovery_point(),
             log_start_offset: self.log.checkpointed_start(),
@@ -661,12 +665,12 @@ impl Partition {
     }
 
     /// The name of its log, from which the directory's name is made.
-    pub fn log_name(&self, key: LogKey) -> LogName {
+    pub(crate) fn log_name(&self, key: LogKey) -> LogName {
         (self.topic.to_string(), key.partition)
     }
 
     /// Reads records below `bound`.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         from: i64,
         bound: i64,
@@ -685,7 +689,7 @@ impl Partition {
     }
 
     /// Applies retention unless the partition `keeps_records`, and starts the syncs that are due.
-    pub fn retain(&mut self, now_ms: i64, keeps_records: bool, jobs: &mut Vec<IoJob>) {
+    pub(crate) fn retain(&mut self, now_ms: i64, keeps_records: bool, jobs: &mut Vec<IoJob>) {
         let end = match keeps_records {
             true => self.log.log_start_offset().min(self.high_watermark),
             false => self.high_watermark,
@@ -697,7 +701,7 @@ impl Partition {
     }
 
     /// The next compaction of the log, if its topic asks for compaction and one is due. It spares the records of the last `delay_ms`.
-    pub fn compact(&mut self, now: Now, delay_ms: u64, memory_bytes: usize) -> Option<CompactJob> {
+    pub(crate) fn compact(&mut self, now: Now, delay_ms: u64, memory_bytes: usize) -> Option<CompactJob> {
         let now_ms = now.unix_ms;
         let end = (self.compaction_delay).compactable_end(self.high_watermark, now.elapsed_ms, delay_ms);
         let end = end.min(self.settled_end.unwrap_or(i64::MAX));

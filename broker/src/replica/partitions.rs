@@ -43,20 +43,20 @@ impl HostedPartitions {
 
     // ---- shards
 
-    pub fn sharding(&self) -> Sharding {
+    pub(crate) fn sharding(&self) -> Sharding {
         self.sharding
     }
 
-    pub fn set_lender(&mut self, borrow_shard: BorrowShard) {
+    pub(crate) fn set_lender(&mut self, borrow_shard: BorrowShard) {
         self.borrow_shard = Some(borrow_shard);
     }
 
     /// Returns the shards that were borrowed.
-    pub fn give_back(&mut self) -> impl Iterator<Item = Box<ReplicaShard>> {
+    pub(crate) fn give_back(&mut self) -> impl Iterator<Item = Box<ReplicaShard>> {
         self.borrowed.iter_mut().filter_map(OnceCell::take)
     }
 
-    pub fn shard(&self, id: ShardId) -> &ReplicaShard {
+    pub(crate) fn shard(&self, id: ShardId) -> &ReplicaShard {
         self.borrowed[id.index()].get_or_init(|| {
             self.borrow_shard
                 .as_ref()
@@ -64,25 +64,25 @@ impl HostedPartitions {
         })
     }
 
-    pub fn shard_mut(&mut self, id: ShardId) -> &mut ReplicaShard {
+    pub(crate) fn shard_mut(&mut self, id: ShardId) -> &mut ReplicaShard {
         self.shard(id);
         self.borrowed[id.index()].get_mut().expect("it was just borrowed")
     }
 
-    pub fn shard_of(&self, key: &LogKey) -> &ReplicaShard {
+    pub(crate) fn shard_of(&self, key: &LogKey) -> &ReplicaShard {
         self.shard(self.sharding.of(*key))
     }
 
-    pub fn shard_of_mut(&mut self, key: &LogKey) -> &mut ReplicaShard {
+    pub(crate) fn shard_of_mut(&mut self, key: &LogKey) -> &mut ReplicaShard {
         self.shard_mut(self.sharding.of(*key))
     }
 
     /// All shards. Each is borrowed when the iterator gets to it.
-    pub fn shards(&self) -> impl Iterator<Item = &ReplicaShard> + Clone {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = &ReplicaShard> + Clone {
         self.sharding.all().map(|id| self.shard(id))
     }
 
-    pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut ReplicaShard> {
+    pub(crate) fn shards_mut(&mut self) -> impl Iterator<Item = &mut ReplicaShard> {
         self.shards().for_each(drop);
         self.borrowed
             .iter_mut()
@@ -159,7 +159,7 @@ impl HostedPartitions {
         &self.failed
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 

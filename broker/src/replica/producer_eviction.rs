@@ -143,12 +143,12 @@ impl Replicas {
     }
 
     /// How many producers were forgotten while they might still retry a batch.
-    pub fn forgotten_recent_producers(&self) -> u64 {
+    pub(crate) fn forgotten_recent_producers(&self) -> u64 {
         self.producer_eviction.recent_count
     }
 
     /// Whether that has happened in the last hour.
-    pub fn forgets_recent_producers(&self, cx: &Context) -> bool {
+    pub(crate) fn forgets_recent_producers(&self, cx: &Context) -> bool {
         let last_ms = self.producer_eviction.last_recent_ms;
         last_ms.is_some_and(|last_ms| cx.now.elapsed_ms < last_ms + REPORTED_MS)
     }

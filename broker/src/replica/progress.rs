@@ -15,7 +15,7 @@ use crate::waiting::ReadableBytes;
 
 impl Replicas {
     /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
-    pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
+    pub(crate) fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
         let key = done.key();
         self.shard_of_mut(&key).on_done(io_queue, &done);
         let done = self.dirs.on_io_completion(cx, done);
@@ -39,7 +39,7 @@ impl ReplicaShard {
     ///
     /// After a failed write, later records get the same offsets. So if the control plane waits for offsets, it has to
     /// learn of the failure in the same event. It also gets the completions beside that failure, to keep their order.
-    pub fn split_completions(&self, dones: &mut Vec<IoCompletion>) -> Vec<IoCompletion> {
+    pub(crate) fn split_completions(&self, dones: &mut Vec<IoCompletion>) -> Vec<IoCompletion> {
         let is_all_progress = dones.iter().all(IoCompletion::is_progress);
         let is_own = |key: LogKey| match self.partitions.get(&key) {
             Some(HostedPartition::Online(partition)) => {
@@ -56,7 +56,7 @@ impl ReplicaShard {
 
     /// Handles an I/O completion that [`ReplicaShard::split_completions`] has left.
     #[inline]
-    pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
+    pub(crate) fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
         self.on_done(io_queue, &done);
         self.on_log_done(cx, io_queue, done);
     }

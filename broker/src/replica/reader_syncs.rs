@@ -35,14 +35,14 @@ struct AwaitedLogs {
 
 impl ReaderSyncs {
     /// Queues a log whose sync a reader waits for, unless it is queued already.
-    pub fn push(&mut self, io_queue: IoQueueId, key: LogKey) {
+    pub(crate) fn push(&mut self, io_queue: IoQueueId, key: LogKey) {
         let logs = self.0.entry(io_queue).or_default();
         if logs.keys.insert(key) {
             logs.order.push_back(key);
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let waiting = self.0.values().filter(|logs| !logs.order.is_empty());
         waiting.map(AwaitedLogs::next_sync_ms).min()
     }
@@ -58,7 +58,7 @@ impl AwaitedLogs {
 impl ReplicaShard {
     /// Whether a client's Fetch waits until its records are synced, so that no other record can get their offsets.
     #[inline]
-    pub fn reads_synced(&self, cx: &Context, caller: &Caller, key: LogKey) -> bool {
+    pub(crate) fn reads_synced(&self, cx: &Context, caller: &Caller, key: LogKey) -> bool {
         match caller.client_id.as_deref() {
             // A standby reads all partitions, and notices a loss itself. But its link has to stop then, so it waits for
             // syncs where records may be on only one node.
@@ -71,7 +71,7 @@ impl ReplicaShard {
     }
 
     /// Asks for a sync unless the records below `end` are on the disk. Returns the level to wait for, if any.
-    pub fn sync_to(&mut self, cx: &mut Context, key: LogKey, end: i64) -> Option<WaitTarget> {
+    pub(crate) fn sync_to(&mut self, cx: &mut Context, key: LogKey, end: i64) -> Option<WaitTarget> {
         let partition = self.partitions.online_mut(&key).ok()?;
         let end = end.min(partition.log.written_end());
         if end <= partition.log.recovery_point() {

@@ -23,7 +23,7 @@ pub(crate) struct RecentChanges {
 
 impl RecentChanges {
     /// Records a change that readers have to know of: of a high watermark, a log start offset or a leader.
-    pub fn note(&mut self, key: LogKey) {
+    pub(crate) fn note(&mut self, key: LogKey) {
         let number = self.numbers.entry(key).or_insert(0);
         if *number > self.last_seen {
             return;
@@ -36,7 +36,7 @@ impl RecentChanges {
 
     /// Records that a partition is gone. The entry is dropped once all readers have seen it, or after [`GONE_MAX`]
     /// others.
-    pub fn gone(&mut self, key: LogKey) {
+    pub(crate) fn gone(&mut self, key: LogKey) {
         self.note(key);
         self.gone.push_back((self.numbers[&key], key));
         if self.gone.len() > GONE_MAX {
@@ -46,7 +46,7 @@ impl RecentChanges {
 
     /// Drops the removed partitions that all readers have seen. `seen` has the latest change number that each reader
     /// has seen.
-    pub fn forget_gone(&mut self, seen: impl Iterator<Item = u64>) {
+    pub(crate) fn forget_gone(&mut self, seen: impl Iterator<Item = u64>) {
         if self.gone.is_empty() {
             return;
         }
@@ -69,21 +69,21 @@ impl RecentChanges {
     }
 
     /// The number of the latest change. Later changes get higher ones.
-    pub fn now(&mut self) -> u64 {
+    pub(crate) fn now(&mut self) -> u64 {
         self.last_seen = self.last;
         self.last
     }
 
-    pub fn has_changed_since(&self, number: u64) -> bool {
+    pub(crate) fn has_changed_since(&self, number: u64) -> bool {
         self.last > number
     }
 
-    pub fn has_partition_changed_since(&self, key: &LogKey, number: u64) -> bool {
+    pub(crate) fn has_partition_changed_since(&self, key: &LogKey, number: u64) -> bool {
         self.numbers.get(key).is_some_and(|latest| *latest > number)
     }
 
     /// The partitions that have changed after a number.
-    pub fn since(&self, number: u64) -> impl Iterator<Item = LogKey> {
+    pub(crate) fn since(&self, number: u64) -> impl Iterator<Item = LogKey> {
         let later = self.by_number.range((Excluded(number), Unbounded));
         later.map(|(_, key)| *key)
     }
@@ -91,7 +91,8 @@ impl RecentChanges {
 
 #[cfg(test)]
 mod tests {
-    use klamm_protocol::{Uuid, ids::TopicId};
+    use klamm_protocol::Uuid;
+    use klamm_protocol::ids::TopicId;
 
     use super::*;
 

@@ -42,7 +42,7 @@ const TURN_MS: u64 = 1_000;
 
 impl Partition {
     /// If the log lacks its oldest segments: the offset from which clients can expect records.
-    pub fn lost_end(&self) -> Option<i64> {
+    pub(crate) fn lost_end(&self) -> Option<i64> {
         self.log.missing_start().map(|missing| missing.lost_end)
     }
 
@@ -197,7 +197,7 @@ impl Replicas {
     }
 
     /// Lets a compacted log leave the ISR for a whole copy, if its disk has space for one.
-    pub fn on_space_checked(&mut self, cx: &mut Context, key: LogKey, has_capacity: io::Result<bool>) {
+    pub(crate) fn on_space_checked(&mut self, cx: &mut Context, key: LogKey, has_capacity: io::Result<bool>) {
         if let (Ok(partition), Some(refill)) = (self.partitions.online(&key), self.refills.all.get_mut(&key))
         {
             match has_capacity {
@@ -264,7 +264,11 @@ impl Replicas {
     }
 
     /// Handles the leader's response to a request for old batches, or the failure to reach it.
-    pub fn on_refill_reply(&mut self, cx: &mut Context, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_refill_reply(
+        &mut self,
+        cx: &mut Context,
+        response: Result<PeerResponse, ConnectionError>,
+    ) {
         let Some(key) = self.refills.busy else { return };
         let work =
             fetched_batches(response).and_then(|(data, batches)| self.next_write(cx, key, &data, batches));
@@ -312,7 +316,7 @@ impl Replicas {
     }
 
     /// Handles the result of writing old batches.
-    pub fn on_refill_written(
+    pub(crate) fn on_refill_written(
         &mut self,
         cx: &mut Context,
         key: LogKey,

@@ -149,28 +149,28 @@ enum NextRepairStep {
 }
 
 impl LogRepairs {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.due_ms
     }
 
     /// For a log that is opened after a repair: the offset below which it had all records.
-    pub fn end_of(&self, key: LogKey) -> Option<i64> {
+    pub(crate) fn end_of(&self, key: LogKey) -> Option<i64> {
         self.all.get(&key).filter(|repair| !repair.lacks_files)?.end
     }
 
     /// Whether a log was open before its repair, and so is not as the last shutdown has left it.
-    pub fn was_open(&self, key: LogKey) -> bool {
+    pub(crate) fn was_open(&self, key: LogKey) -> bool {
         self.all.get(&key).is_some_and(|repair| repair.end.is_some())
     }
 
     /// Whether a log was closed because it has a hole.
-    pub fn fills_hole(&self, key: LogKey) -> bool {
+    pub(crate) fn fills_hole(&self, key: LogKey) -> bool {
         let cause = self.all.get(&key).map(|repair| &repair.cause);
         matches!(cause, Some(RepairCause::Hole { .. }))
     }
 
     /// Ends the pause of a copy that the new `state` of its partition makes obsolete.
-    pub fn on_partition_changed(&mut self, key: LogKey, state: &PartitionState) {
+    pub(crate) fn on_partition_changed(&mut self, key: LogKey, state: &PartitionState) {
         if let Some(repair) = self.all.get_mut(&key).filter(|repair| repair.is_obsolete(state)) {
             repair.pause_ms = 0;
             self.schedule();
@@ -179,7 +179,7 @@ impl LogRepairs {
 
     /// Whether the last in-sync replica keeps its leadership during its repair. Nothing would elect it again
     /// afterwards. It resigns once the repair is stuck, if the controller then has another replica to elect.
-    pub fn keeps_leading(&self, cx: &Context, key: LogKey) -> bool {
+    pub(crate) fn keeps_leading(&self, cx: &Context, key: LogKey) -> bool {
         let (Some(repair), Some(state)) = (self.all.get(&key), state_of(cx, key)) else {
             return false;
         };
@@ -258,7 +258,7 @@ fn other_replicas(cx: &Context, state: &PartitionState) -> Vec<BrokerId> {
 
 impl Replicas {
     /// The counters for metrics and health checks.
-    pub fn damage_counts(&self) -> DamageCounts {
+    pub(crate) fn damage_counts(&self) -> DamageCounts {
         DamageCounts {
             damaged: self.repairs.all.len() + self.scrubber.known_damage() + self.refills.awaited(),
             found: self.repairs.found,
@@ -268,12 +268,12 @@ impl Replicas {
     }
 
     /// The directory of a log that is being repaired.
-    pub fn directory_in_repair(&self, key: LogKey) -> Option<PathBuf> {
+    pub(crate) fn directory_in_repair(&self, key: LogKey) -> Option<PathBuf> {
         Some(self.repairs.all.get(&key)?.directory.clone())
     }
 
     /// Called when a follower has begun to repair its log. It fetches nothing until that is done.
-    pub fn on_damaged_follower(&mut self, cx: &mut Context, key: LogKey, id: BrokerId) {
+    pub(crate) fn on_damaged_follower(&mut self, cx: &mut Context, key: LogKey, id: BrokerId) {
         if let Ok(partition) = self.leader_mut(&key) {
             partition.followers.damaged(id);
             self.review_replicas(cx, key);
@@ -281,7 +281,11 @@ impl Replicas {
     }
 
     /// Handles another replica's response to a probe, or the failure to reach it.
-    pub fn on_probe_reply(&mut self, cx: &mut Context, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_probe_reply(
+        &mut self,
+        cx: &mut Context,
+        response: Result<PeerResponse, ConnectionError>,
+    ) {
         self.on_probed(cx, partition_data(response).is_some());
     }
 

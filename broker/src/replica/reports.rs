@@ -33,24 +33,24 @@ pub(super) struct PendingReports {
 
 impl PendingReports {
     /// Marks a partition to be checked for each heartbeat, until it has nothing to report.
-    pub fn note(&mut self, key: LogKey) {
+    pub(crate) fn note(&mut self, key: LogKey) {
         self.keys.insert(key);
         self.is_due = true;
     }
 
-    pub fn forget(&mut self, key: LogKey) {
+    pub(crate) fn forget(&mut self, key: LogKey) {
         self.keys.remove(&key);
     }
 }
 
 impl Replicas {
     /// Whether a heartbeat should be sent early: partitions may be waiting for a leader.
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         self.reports.is_due
     }
 
     /// The reports for a heartbeat.
-    pub fn take_reports(&mut self, cx: &Context) -> Vec<ReplicaReport> {
+    pub(crate) fn take_reports(&mut self, cx: &Context) -> Vec<ReplicaReport> {
         let after = self.reports.cursor.map_or(Unbounded, Excluded);
         let keys = self.reports.keys.range((after, Unbounded)).take(REPORTS_MAX);
         let keys: Vec<LogKey> = keys.copied().collect();
@@ -117,7 +117,7 @@ impl Replicas {
 
     /// Writes this run of the broker into the log directories, once the broker is registered and after each `delta`. A
     /// single node lists no synced topics: that takes a sync of the whole directory, and it has no election to win.
-    pub fn record_run(&mut self, cx: &mut Context, delta: Option<&MetadataDelta>) {
+    pub(crate) fn record_run(&mut self, cx: &mut Context, delta: Option<&MetadataDelta>) {
         let syncs = cx.config.topic_defaults.sync_before_acknowledging();
         let is_outdated = |run: &BrokerRun| {
             let lists_new_topics = syncs && run.synced.is_some();

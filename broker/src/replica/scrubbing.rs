@@ -77,17 +77,17 @@ pub(super) struct Scrubber {
 }
 
 impl Scrubber {
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.due_ms
     }
 
     /// The number of damaged logs that are in service.
-    pub fn known_damage(&self) -> usize {
+    pub(crate) fn known_damage(&self) -> usize {
         self.known_damage.len()
     }
 
     /// Forgets a log that is closed or removed. Returns whether it had known damage.
-    pub fn forget(&mut self, key: LogKey) -> bool {
+    pub(crate) fn forget(&mut self, key: LogKey) -> bool {
         self.position.take_if(|(position, _)| *position == key);
         self.known_damage.remove(&key).is_some()
     }
@@ -163,7 +163,7 @@ impl Replicas {
     }
 
     /// Handles the result of a step. If the log has changed meanwhile, the step is repeated.
-    pub fn on_scrubbed(
+    pub(crate) fn on_scrubbed(
         &mut self,
         cx: &mut Context,
         key: LogKey,

@@ -88,19 +88,19 @@ impl ReplicaShard {
         }
     }
 
-    pub fn id(&self) -> ShardId {
+    pub(crate) fn id(&self) -> ShardId {
         self.id
     }
 
     /// Takes the changes to the control plane's context since the last call.
-    pub fn take_view(&mut self) -> Option<ContextView> {
+    pub(crate) fn take_view(&mut self) -> Option<ContextView> {
         self.view.take()
     }
 
     // ---- partitions
 
     /// A partition that this broker leads and serves.
-    pub fn leader(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
+    pub(crate) fn leader(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
         let partition = self.replica(key)?;
         match partition.serves() {
             true => Ok(partition),
@@ -109,7 +109,7 @@ impl ReplicaShard {
     }
 
     /// Like [`ReplicaShard::leader`], for changes.
-    pub fn leader_mut(&mut self, key: &LogKey) -> Result<&mut Partition, ErrorCode> {
+    pub(crate) fn leader_mut(&mut self, key: &LogKey) -> Result<&mut Partition, ErrorCode> {
         let partition = self.partitions.online_mut(key).map_err(UnavailableReason::code)?;
         match partition.serves() {
             true => Ok(partition),
@@ -118,7 +118,7 @@ impl ReplicaShard {
     }
 
     /// A partition that this broker serves, as leader or follower.
-    pub fn replica(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
+    pub(crate) fn replica(&self, key: &LogKey) -> Result<&Partition, ErrorCode> {
         self.partitions.online(key).map_err(UnavailableReason::code)
     }
 
@@ -129,13 +129,13 @@ impl ReplicaShard {
     }
 
     /// Counts jobs that are sent to an I/O queue.
-    pub fn on_jobs(&mut self, io_queue: IoQueueId, jobs: &[IoJob]) {
+    pub(crate) fn on_jobs(&mut self, io_queue: IoQueueId, jobs: &[IoJob]) {
         self.io_queues.entry(io_queue).or_default().on_jobs(jobs);
     }
 
     /// Whether a log has held back a producer's batch from its I/O queue since the last call. That happens while it is
     /// moved or truncated.
-    pub fn take_held_back(&mut self) -> bool {
+    pub(crate) fn take_held_back(&mut self) -> bool {
         std::mem::take(&mut self.has_held_back)
     }
 
@@ -148,7 +148,7 @@ impl ReplicaShard {
 
     /// Whether followers that are not in sync get no records of throttled partitions now.
     #[inline]
-    pub fn is_throttled(&self, cx: &Context) -> bool {
+    pub(crate) fn is_throttled(&self, cx: &Context) -> bool {
         let (config, now_ms) = (&cx.config.replication, cx.now.elapsed_ms);
         config.limits_leader()
             && self
@@ -160,7 +160,7 @@ impl ReplicaShard {
     }
 
     /// Counts records of throttled partitions that a follower gets. It `can_wait` unless it is in sync.
-    pub fn copied(&self, cx: &Context, bytes: usize, can_wait: bool) {
+    pub(crate) fn copied(&self, cx: &Context, bytes: usize, can_wait: bool) {
         let limit = RateLimit::of(cx, cx.config.replication.leader_rate);
         self.throttles
             .lock()
@@ -171,7 +171,7 @@ impl ReplicaShard {
     // ---- waiting
 
     /// Returns those of `keys` whose logs are not open yet, but can be opened.
-    pub fn unopened(&self, keys: impl Iterator<Item = LogKey>) -> Vec<LogKey> {
+    pub(crate) fn unopened(&self, keys: impl Iterator<Item = LogKey>) -> Vec<LogKey> {
         let is_unopened = |key: &LogKey| self.partitions.get(key).is_some_and(HostedPartition::is_unopened);
         keys.filter(is_unopened).collect()
     }
@@ -179,7 +179,7 @@ impl ReplicaShard {
     /// Makes a request wait until each of these [unopened](Self::unopened) logs is open or cannot be opened, or until
     /// the timeout.
     #[cold]
-    pub fn wait_until_open(
+    pub(crate) fn wait_until_open(
         &mut self,
         cx: &mut Context,
         request: RequestId,
@@ -196,7 +196,7 @@ impl ReplicaShard {
     }
 
     /// Makes a request wait until partitions reach their levels. None of `levels` may be reached already.
-    pub fn wait(
+    pub(crate) fn wait(
         &mut self,
         request: RequestId,
         levels: SmallList<(LogKey, WaitTarget)>,
@@ -206,7 +206,7 @@ impl ReplicaShard {
     }
 
     /// Adds a partition to a fetch session, or removes it.
-    pub fn watch(&mut self, session: i32, key: LogKey, remembers: bool) {
+    pub(crate) fn watch(&mut self, session: i32, key: LogKey, remembers: bool) {
         self.fetches.watch(session, key, remembers);
         if !remembers {
             // The session may be evicted, and then no change would wake it.
@@ -216,17 +216,17 @@ impl ReplicaShard {
     }
 
     /// Whether a Fetch can wait for so many partitions, and end the wait of no other.
-    pub fn has_capacity_to_watch(&self, partitions: usize) -> bool {
+    pub(crate) fn has_capacity_to_watch(&self, partitions: usize) -> bool {
         self.fetches.has_capacity(partitions)
     }
 
     /// Most partitions that are remembered between the Fetches of consumers without sessions.
-    pub fn kept_partitions_max(&self) -> usize {
+    pub(crate) fn kept_partitions_max(&self) -> usize {
         self.fetches.kept_keys_max()
     }
 
     /// Makes a Fetch wait until any of its partitions changes.
-    pub fn wait_for_change(
+    pub(crate) fn wait_for_change(
         &mut self,
         cx: &mut Context,
         fetch: RequestId,
@@ -239,7 +239,7 @@ impl ReplicaShard {
     }
 
     /// The end of the wait of an idle follower's Fetch, which has this deadline.
-    pub fn take_idle_turn(&self, cx: &Context, deadline_ms: u64) -> u64 {
+    pub(crate) fn take_idle_turn(&self, cx: &Context, deadline_ms: u64) -> u64 {
         let now_ms = cx.now.elapsed_ms;
         let wait_ms = deadline_ms.saturating_sub(now_ms).min(idle_wait_ms_max(cx));
         self.idle_turns.lock().take(now_ms, wait_ms)
@@ -271,7 +271,7 @@ impl ReplicaShard {
 
     /// Makes a Fetch wait until its `reader` can read `missing` more bytes in `partitions` together.
     #[inline]
-    pub fn wait_for_bytes(
+    pub(crate) fn wait_for_bytes(
         &mut self,
         cx: &mut Context,
         fetch: RequestId,
@@ -295,24 +295,24 @@ impl ReplicaShard {
     }
 
     /// Removes a Fetch from those that wait for bytes.
-    pub fn end_wait_for_bytes(&mut self, fetch: RequestId) {
+    pub(crate) fn end_wait_for_bytes(&mut self, fetch: RequestId) {
         self.fetches.cancel(fetch.connection, |waiting| *waiting == fetch);
     }
 
     /// Ends the waits for bytes of a connection's Fetches.
-    pub fn wake_fetches_of(&mut self, connection: ConnectionId) {
+    pub(crate) fn wake_fetches_of(&mut self, connection: ConnectionId) {
         let fetches = self.fetches.wake_connection(connection);
         self.wake_fetches(fetches);
     }
 
     /// Drops the waiting requests of a closed connection.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.waiting.disconnect(connection);
         self.fetches.disconnect(connection);
     }
 
     /// Ends the waits whose deadline has passed.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         let settled = self.waiting.expire(now_ms);
         self.settle(settled);
         let fetches = self.fetches.expire(now_ms);
@@ -320,7 +320,7 @@ impl ReplicaShard {
     }
 
     /// The earliest deadline of a wait; 0 if woken requests or markers are pending.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
             (!self.woken.is_empty() || !self.markers.is_empty() || self.may_wake_idle()).then_some(0),
             self.waiting.next_deadline_ms(),
@@ -329,11 +329,11 @@ impl ReplicaShard {
         ])
     }
 
-    pub fn wake(&mut self, wake: RequestWakeup) {
+    pub(crate) fn wake(&mut self, wake: RequestWakeup) {
         self.woken.push_back(wake);
     }
 
-    pub fn take_wake(&mut self) -> Option<RequestWakeup> {
+    pub(crate) fn take_wake(&mut self) -> Option<RequestWakeup> {
         self.wake_idle();
         self.woken.pop_front()
     }

@@ -9,7 +9,7 @@ use crate::replica::{HostedPartition, Replicas};
 use crate::shard_report::ReplicaEvent;
 
 impl Replicas {
-    pub fn on_news(&mut self, cx: &mut Context, news: ReplicaEvent) {
+    pub(crate) fn on_news(&mut self, cx: &mut Context, news: ReplicaEvent) {
         let now_ms = cx.now.elapsed_ms;
         match news {
             ReplicaEvent::LogsNeeded(keys) => self.queue_open(keys),

@@ -133,13 +133,13 @@ impl Partition {
 
 impl Replicas {
     /// Whether every record that clients have sent to this leader is committed.
-    pub fn is_drained(&self, key: &LogKey) -> bool {
+    pub(crate) fn is_drained(&self, key: &LogKey) -> bool {
         let partition = self.leader(key).ok();
         partition.is_none_or(|partition| partition.high_watermark() == partition.log.log_end_offset())
     }
 
     /// Describes the open logs, and begins to open the others. Returns `None` until all are open or have failed.
-    pub fn report_replicas(&mut self, cx: &Context) -> Option<Vec<ReportedReplica>> {
+    pub(crate) fn report_replicas(&mut self, cx: &Context) -> Option<Vec<ReportedReplica>> {
         let (mut replicas, mut unopened) = (Vec::new(), Vec::new());
         for (key, slot) in self.partitions.iter() {
             match slot {

@@ -20,7 +20,7 @@ use crate::replica::{HostedPartition, Replicas};
 
 impl Replicas {
     /// Does everything that is due.
-    pub fn tick(&mut self, cx: &mut Context) {
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
         while let Some(key) = self.maintenance.flushes.pop_due(now_ms) {
             if let Ok(partition) = self.partitions.online_mut(&key) {
@@ -138,7 +138,12 @@ impl Replicas {
     }
 
     /// Handles the result of a compaction. Its log may be gone.
-    pub fn on_compacted(&mut self, cx: &mut Context, key: LogKey, result: io::Result<CompactionResult>) {
+    pub(crate) fn on_compacted(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        result: io::Result<CompactionResult>,
+    ) {
         self.maintenance.compaction.at_ms = cx.now.elapsed_ms + 1;
         if result.is_ok() {
             // As in Kafka, only a sweep that compacts nothing is followed by `log.cleaner.backoff.ms`.
@@ -176,7 +181,7 @@ impl Replicas {
     // ---- checkpoints
 
     /// Called when a log cannot be created before its directory's checkpoints are written.
-    pub fn on_checkpoint_needed(&mut self, cx: &mut Context, io_queue: IoQueueId) {
+    pub(crate) fn on_checkpoint_needed(&mut self, cx: &mut Context, io_queue: IoQueueId) {
         if self.dirs.idle().contains(&io_queue) {
             self.write_checkpoints(cx, io_queue, ShutdownState::No);
         }
@@ -212,7 +217,7 @@ impl Replicas {
     }
 
     /// Handles the result of writing a directory's checkpoints.
-    pub fn on_checkpointed(
+    pub(crate) fn on_checkpointed(
         &mut self,
         cx: &mut Context,
         io_queue: IoQueueId,

@@ -34,10 +34,10 @@ pub(super) enum FollowerThrottle {
 }
 
 impl FollowerThrottle {
-    pub const ALL: [FollowerThrottle; 2] = [FollowerThrottle::Replication, FollowerThrottle::Move];
+    pub(crate) const ALL: [FollowerThrottle; 2] = [FollowerThrottle::Replication, FollowerThrottle::Move];
 
     /// The throttle that counts a partition's bytes. An operator's own throttle takes precedence.
-    pub fn counting(cx: &Context, partition: &Partition, key: LogKey) -> Option<FollowerThrottle> {
+    pub(crate) fn counting(cx: &Context, partition: &Partition, key: LogKey) -> Option<FollowerThrottle> {
         if (partition.config.throttled_followers).has(key.partition, cx.config.node_id) {
             let has_limit = cx.config.replication.follower_rate < i64::MAX.unsigned_abs();
             return has_limit.then_some(FollowerThrottle::Replication);
@@ -51,7 +51,7 @@ impl FollowerThrottle {
     }
 
     /// The throttle that a partition has to wait for. One that is in sync waits for none.
-    pub fn of(cx: &Context, partition: &Partition, key: LogKey) -> Option<FollowerThrottle> {
+    pub(crate) fn of(cx: &Context, partition: &Partition, key: LogKey) -> Option<FollowerThrottle> {
         FollowerThrottle::counting(cx, partition, key).filter(|_| {
             let state = cx.partition_state(key.topic_id, key.partition);
             !state.is_some_and(|state| state.isr.contains(&cx.broker()))
@@ -59,7 +59,7 @@ impl FollowerThrottle {
     }
 
     /// The bytes that one of so many shards may ask a leader for at a time: its part of one second.
-    pub fn share_bytes(self, cx: &Context, shards: usize) -> u64 {
+    pub(crate) fn share_bytes(self, cx: &Context, shards: usize) -> u64 {
         (self.limit(cx).rate / shards as u64).max(1)
     }
 
@@ -73,13 +73,13 @@ impl FollowerThrottle {
 
 impl ReplicationThrottles {
     /// Counts fetched bytes: see [`RateLimiter::add_copied`].
-    pub fn add(&mut self, cx: &Context, throttle: FollowerThrottle, bytes: usize, can_wait: bool) {
+    pub(crate) fn add(&mut self, cx: &Context, throttle: FollowerThrottle, bytes: usize, can_wait: bool) {
         self.limiter(throttle)
             .add_copied(bytes, can_wait, throttle.limit(cx), cx.now.elapsed_ms);
     }
 
     /// See [`RateLimiter::wait_ms`].
-    pub fn wait_ms(&mut self, cx: &Context, throttle: FollowerThrottle) -> u64 {
+    pub(crate) fn wait_ms(&mut self, cx: &Context, throttle: FollowerThrottle) -> u64 {
         self.limiter(throttle)
             .wait_ms(throttle.limit(cx), cx.now.elapsed_ms)
     }
@@ -104,7 +104,7 @@ pub(super) struct RateLimit {
 
 impl RateLimit {
     /// The limit for `rate`, with this broker's quota window.
-    pub fn of(cx: &Context, rate: u64) -> RateLimit {
+    pub(crate) fn of(cx: &Context, rate: u64) -> RateLimit {
         RateLimit {
             rate,
             window_ms: cx.config.replication.window_ms,
@@ -114,14 +114,14 @@ impl RateLimit {
 
 impl RateLimiter {
     /// Counts bytes, with an excess of at most the window.
-    pub fn add(&mut self, bytes: usize, limit: RateLimit, now_ms: u64) {
+    pub(crate) fn add(&mut self, bytes: usize, limit: RateLimit, now_ms: u64) {
         let (bytes, rate) = (bytes as f64, limit.rate as f64);
         self.0.add(bytes, rate, now_ms);
         self.0.cap(bytes.max(rate * limit.window_ms as f64 / 1000.0));
     }
 
     /// Counts the bytes of a replica. If it `can_wait`, they count in full, or the rate would not hold for large batches.
-    pub fn add_copied(&mut self, bytes: usize, can_wait: bool, limit: RateLimit, now_ms: u64) {
+    pub(crate) fn add_copied(&mut self, bytes: usize, can_wait: bool, limit: RateLimit, now_ms: u64) {
         if can_wait {
             self.0.add(bytes as f64, limit.rate as f64, now_ms);
         } else if self.excess_ms(limit, now_ms) < limit.window_ms {
@@ -130,13 +130,13 @@ impl RateLimiter {
     }
 
     /// How long the counted bytes take to drain.
-    pub fn excess_ms(&mut self, limit: RateLimit, now_ms: u64) -> u64 {
+    pub(crate) fn excess_ms(&mut self, limit: RateLimit, now_ms: u64) -> u64 {
         // A rate of 0 gives infinity, which is cast to the largest number.
         self.0.wait_ms(limit.rate as f64, 0.0, now_ms) as u64
     }
 
     /// How long to wait before the next check, at most the window.
-    pub fn wait_ms(&mut self, limit: RateLimit, now_ms: u64) -> u64 {
+    pub(crate) fn wait_ms(&mut self, limit: RateLimit, now_ms: u64) -> u64 {
         self.excess_ms(limit, now_ms).min(limit.window_ms)
     }
 }

@@ -72,14 +72,14 @@ pub(crate) struct PartitionCounters {
 }
 
 impl PartitionCounters {
-    pub fn produced(&self, records: u64, bytes: u64) {
+    pub(crate) fn produced(&self, records: u64, bytes: u64) {
         let traffic = &mut self.topic_counters.lock().traffic;
         traffic.produced_records += records;
         traffic.produced_bytes += bytes;
         traffic.appends += 1;
     }
 
-    pub fn fetched(&self, bytes: u64) {
+    pub(crate) fn fetched(&self, bytes: u64) {
         let traffic = &mut self.topic_counters.lock().traffic;
         traffic.fetched_bytes += bytes;
         traffic.reads += 1;
@@ -182,13 +182,13 @@ impl TopicCounterMap {
     }
 
     /// The topics after `after`, in order. Lets callers go through all of them in steps.
-    pub fn after(&self, after: Option<TopicId>) -> impl Iterator<Item = (TopicId, TopicCounters)> {
+    pub(crate) fn after(&self, after: Option<TopicId>) -> impl Iterator<Item = (TopicId, TopicCounters)> {
         let topics = self.topics.range((after.map_or(Unbounded, Excluded), Unbounded));
         topics.map(|(id, counter_map)| (*id, sum(counter_map)))
     }
 
     /// The traffic of all deleted topics.
-    pub fn forgotten(&self) -> Traffic {
+    pub(crate) fn forgotten(&self) -> Traffic {
         self.forgotten
     }
 }

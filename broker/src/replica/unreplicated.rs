@@ -28,7 +28,7 @@ impl ReplicaShard {
 
 impl Replicas {
     /// Acknowledges the records that were written while this broker had no lease.
-    pub fn on_lease_renewed(&mut self, cx: &Context) {
+    pub(crate) fn on_lease_renewed(&mut self, cx: &Context) {
         for shard in self.partitions.shards_mut() {
             for key in std::mem::take(&mut shard.awaiting_lease) {
                 shard.settle_leader_acks(cx, key);
@@ -37,7 +37,7 @@ impl Replicas {
     }
 
     /// Makes the followers that lack acknowledged records leave the ISR, where another follower has them all.
-    pub fn shed_undrained_followers(&mut self, cx: &Context) {
+    pub(crate) fn shed_undrained_followers(&mut self, cx: &Context) {
         let led: Vec<LogKey> = self.isrs.led().copied().collect();
         for key in led {
             if let Ok(partition) = self.partitions.online_mut(&key)
@@ -52,7 +52,7 @@ impl Replicas {
     }
 
     /// Whether other brokers can take over all partitions without losing an acknowledged record.
-    pub fn can_hand_over(&self, cx: &Context) -> bool {
+    pub(crate) fn can_hand_over(&self, cx: &Context) -> bool {
         debug_assert!(
             cx.lease.is_none(),
             "under a lease, the next Produce would change the result"

@@ -49,17 +49,17 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn on_follower_fetch(&mut self) {
+    pub(crate) fn on_follower_fetch(&mut self) {
         (self.since_fetch_ms, self.overdue_ms) = (0, 0);
         (self.hands_over, self.unreachable_until_ms) = (false, 0);
     }
 
-    pub fn is_unreachable(&self, cx: &Context) -> bool {
+    pub(crate) fn is_unreachable(&self, cx: &Context) -> bool {
         cx.now.elapsed_ms < self.unreachable_until_ms
     }
 
     /// The ISR that a leader should ask for, with broker epochs; `None` if it is right.
-    pub fn desired_isr(&self, cx: &Context, partition: &Partition) -> Option<Vec<(BrokerId, i64)>> {
+    pub(crate) fn desired_isr(&self, cx: &Context, partition: &Partition) -> Option<Vec<(BrokerId, i64)>> {
         let eligible_successors = self
             .hands_over
             .then(|| eligible_successors(cx, partition))
@@ -82,7 +82,7 @@ fn eligible_successors(cx: &Context, partition: &Partition) -> Option<Vec<(Broke
 
 impl ReplicaShard {
     /// Records that a follower's fetch has reached this broker.
-    pub fn on_follower_fetch(&mut self, cx: &mut Context) {
+    pub(crate) fn on_follower_fetch(&mut self, cx: &mut Context) {
         if self.report_fetch_ms <= cx.now.elapsed_ms {
             self.report_fetch_ms = cx.now.elapsed_ms + CHECK_MS / 2;
             cx.emit(ReplicaEvent::FollowerHeard);
@@ -92,7 +92,7 @@ impl ReplicaShard {
 
 impl Replicas {
     /// Advances the watchdog's clock by one or several ticks, and runs the checks that are due.
-    pub fn watch_health(&mut self, cx: &mut Context, tick_ms: u64) {
+    pub(crate) fn watch_health(&mut self, cx: &mut Context, tick_ms: u64) {
         self.watchdog.unchecked_ms += tick_ms;
         if self.watchdog.unchecked_ms >= CHECK_MS {
             let passed_ms = std::mem::take(&mut self.watchdog.unchecked_ms);

@@ -364,7 +364,7 @@ impl Pipe {
 
     /// The settings with which a Kafka client reaches the same listener of other brokers. They contain the broker's own
     /// key and login only if this pipe is the broker's own.
-    pub fn elsewhere(&self) -> BTreeMap<String, String> {
+    pub(crate) fn elsewhere(&self) -> BTreeMap<String, String> {
         let config = self.shared.driver.config();
         let security = &config.security;
         match security.visitors.get(&*self.listener) {

@@ -114,11 +114,6 @@ impl Logins {
     }
 
     /// The user of an identity provider's token. Any client can make an unsigned token, so those do not count.
-    pub fn by_token(&self, token: &str) -> Option<Identity> {
-        self.check_token(token).ok()
-    }
-
-    /// Like [`Logins::by_token`].
     ///
     /// # Errors
     /// The reason of each listener that refuses the token, for [`Logins::refuse_because`].

@@ -240,7 +240,7 @@ impl WriterSet {
     }
 
     /// Whether the set is not empty.
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self != WriterSet::default()
     }
 

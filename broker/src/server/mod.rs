@@ -285,11 +285,6 @@ impl Server {
         self.driver.mailboxes.count()
     }
 
-    /// How many connections have ended, by reason.
-    pub fn ended_connections(&self) -> Vec<(&'static str, u64)> {
-        self.shared.disconnects.counts()
-    }
-
     /// How many requests were not supported, by the name of their API; `unknown` where the key is not one of Kafka's.
     pub fn refused_requests(&self) -> Vec<(&'static str, u64)> {
         self.shared.disconnects.refused()

@@ -58,18 +58,18 @@ pub(super) struct DeadLetterWrite {
 
 impl DeadLetterWrite {
     /// When the next retry is due.
-    pub fn deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
         self.retry_ms
     }
 
     /// Whether dead letters are being written, or wait for a retry.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.number.is_some() || self.retry_ms.is_some()
     }
 
     /// Takes the dead letters that can be written now, while no change of the window is being stored. Returns whether
     /// there are any.
-    pub fn begin(&mut self, window: &ShareWindow, now_ms: u64, number: u64) -> bool {
+    pub(crate) fn begin(&mut self, window: &ShareWindow, now_ms: u64, number: u64) -> bool {
         if self.number.is_some() || self.retry_ms.is_some_and(|retry_ms| retry_ms > now_ms) {
             return false;
         }
@@ -224,7 +224,12 @@ impl SharePartitionManager {
     }
 
     /// Appends the batch of dead letters that the job has built to its topic.
-    pub fn send_dead_letters(&mut self, cx: &mut Context, replicas: &mut Replicas, done: DeadLettersDone) {
+    pub(crate) fn send_dead_letters(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        done: DeadLettersDone,
+    ) {
         let number = done.number;
         let Some(to) = self.dead_letter_write(number).and_then(|open| {
             // The remaining dead letters go into the next batch.
@@ -293,7 +298,7 @@ impl SharePartitionManager {
     }
 
     /// Handles another broker's response to a Produce of dead letters.
-    pub fn on_remote_dead_letters(
+    pub(crate) fn on_remote_dead_letters(
         &mut self,
         cx: &mut Context,
         number: u64,
@@ -313,7 +318,7 @@ impl SharePartitionManager {
     }
 
     /// Handles a batch of dead letters that is committed or has failed.
-    pub fn on_dead_letters_written(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
+    pub(crate) fn on_dead_letters_written(&mut self, cx: &mut Context, number: u64, code: ErrorCode) {
         let dead_letters = self
             .dead_letter_write(number)
             .map(|open| open.dead_letters.clone());

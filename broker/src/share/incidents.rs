@@ -105,13 +105,13 @@ impl ShareIncidents {
     }
 
     /// A new group does not inherit the incidents of a deleted one with its name.
-    pub fn forget(&mut self, key: &ShareKey) {
+    pub(crate) fn forget(&mut self, key: &ShareKey) {
         self.by_partition.remove(key);
     }
 
     /// Notes the state epoch of a window that is loaded or dropped. It changes when the group's offsets are reset, which
     /// ends the incidents.
-    pub fn follow_state_epoch(&mut self, key: &ShareKey, state_epoch: i32) {
+    pub(crate) fn follow_state_epoch(&mut self, key: &ShareKey, state_epoch: i32) {
         if let Some(incidents) = self.by_partition.get_mut(key)
             && *incidents.state_epoch.get_or_insert(state_epoch) != state_epoch
         {
@@ -120,7 +120,7 @@ impl ShareIncidents {
     }
 
     /// Counts records that were rejected, or delivered too often.
-    pub fn note_dead(&mut self, cx: &Context, key: &ShareKey, records: i64) {
+    pub(crate) fn note_dead(&mut self, cx: &Context, key: &ShareKey, records: i64) {
         if records > 0 {
             let incidents = self.of(cx, key);
             incidents.dead = incidents.dead.saturating_add(records);
@@ -128,7 +128,7 @@ impl ShareIncidents {
     }
 
     /// Counts and logs unfinished records that the log has deleted. They were among `offsets`.
-    pub fn note_expired(&mut self, cx: &Context, key: &ShareKey, records: i64, offsets: &Range<i64>) {
+    pub(crate) fn note_expired(&mut self, cx: &Context, key: &ShareKey, records: i64, offsets: &Range<i64>) {
         if records > 0 && self.of(cx, key).expired.add(records, cx.now.elapsed_ms) {
             warn_about!(
                 cx,
@@ -141,12 +141,12 @@ impl ShareIncidents {
     }
 
     /// Counts records whose dead letters could not be written. The caller logs them.
-    pub fn note_lost_dead_letters(&mut self, cx: &Context, key: &ShareKey, records: i64) {
+    pub(crate) fn note_lost_dead_letters(&mut self, cx: &Context, key: &ShareKey, records: i64) {
         self.of(cx, key).lost_dead_letters.add(records, cx.now.elapsed_ms);
     }
 
     /// Warns that a group is at a limit, at most once in each `WARNING_PERIOD_MS`.
-    pub fn note_limit(&mut self, cx: &Context, key: &ShareKey, limit: QueueLimit) {
+    pub(crate) fn note_limit(&mut self, cx: &Context, key: &ShareKey, limit: QueueLimit) {
         let now_ms = cx.now.elapsed_ms;
         let incidents = self.of(cx, key);
         if incidents
@@ -165,7 +165,13 @@ impl ShareIncidents {
 
     /// Reports the delivery times that are invalid, or later than the topic's retention. It skips the offsets that were
     /// reported before, since a window that is loaded again reads its labels again.
-    pub fn note_labels(&mut self, cx: &Context, key: &ShareKey, labels: &Labels, retention_ms: Option<u64>) {
+    pub(crate) fn note_labels(
+        &mut self,
+        cx: &Context,
+        key: &ShareKey,
+        labels: &Labels,
+        retention_ms: Option<u64>,
+    ) {
         let now_ms = cx.now.elapsed_ms;
         let reported_end = self
             .by_partition
@@ -212,7 +218,7 @@ impl ShareIncidents {
     }
 
     /// Adds the counts of a group in a partition to its status.
-    pub fn add_to(&self, status: &mut QueueStatus, key: &ShareKey, now_ms: u64) {
+    pub(crate) fn add_to(&self, status: &mut QueueStatus, key: &ShareKey, now_ms: u64) {
         if let Some(incidents) = self.by_partition.get(key) {
             status.dead = incidents.dead;
             status.expired = status.expired.saturating_add(incidents.expired.recent(now_ms));

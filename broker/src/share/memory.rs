@@ -28,7 +28,7 @@ pub(super) struct WindowMemory {
 
 impl WindowMemory {
     /// The memory for the windows from which members acquire records, as opposed to previews. All of it is free.
-    pub fn for_members(memory: &MemoryLedger) -> WindowMemory {
+    pub(crate) fn for_members(memory: &MemoryLedger) -> WindowMemory {
         WindowMemory {
             common: RUNS_MAX,
             reserve: RUNS_RESERVE,
@@ -39,7 +39,7 @@ impl WindowMemory {
     }
 
     /// Previews have their own memory, so that monitoring a stopped group holds up no other.
-    pub fn for_previews(memory: &MemoryLedger) -> WindowMemory {
+    pub(crate) fn for_previews(memory: &MemoryLedger) -> WindowMemory {
         WindowMemory {
             common: PREVIEW_RUNS_MAX / 2,
             reserve: PREVIEW_RUNS_MAX / 2,
@@ -53,7 +53,7 @@ impl WindowMemory {
     }
 
     /// Notes the new size of one of a group's windows. `charged` is its size so far, and is updated.
-    pub fn resize(&mut self, group: &Str, charged: &mut usize, runs: usize) {
+    pub(crate) fn resize(&mut self, group: &Str, charged: &mut usize, runs: usize) {
         let before = std::mem::replace(charged, runs);
         if before == runs {
             return;
@@ -68,13 +68,13 @@ impl WindowMemory {
     }
 
     /// Whether a group's window of this size may take new records. A small window always may.
-    pub fn may_grow(&self, group: &Str, runs: usize) -> bool {
+    pub(crate) fn may_grow(&self, group: &Str, runs: usize) -> bool {
         runs <= RUNS_OF_WINDOW || self.has_capacity(group)
     }
 
     /// Whether a group may take more memory. Any group may until the common part is used up. After that, only a group
     /// that is small compared with the free memory may.
-    pub fn has_capacity(&self, group: &Str) -> bool {
+    pub(crate) fn has_capacity(&self, group: &Str) -> bool {
         let free = self
             .fit_runs(self.common + self.reserve)
             .saturating_sub(self.total);

@@ -181,7 +181,7 @@ pub(crate) fn rules_of(cx: &Context, group: &Str) -> ShareRules {
 }
 
 impl SharePartitionManager {
-    pub fn new(memory: &MemoryLedger) -> SharePartitionManager {
+    pub(crate) fn new(memory: &MemoryLedger) -> SharePartitionManager {
         SharePartitionManager {
             windows: BTreeMap::new(),
             by_group: BTreeSet::new(),
@@ -208,7 +208,7 @@ impl SharePartitionManager {
     }
 
     /// The settings of a group.
-    pub fn rules(&mut self, cx: &Context, group: &Str) -> ShareRules {
+    pub(crate) fn rules(&mut self, cx: &Context, group: &Str) -> ShareRules {
         if self.rules.0 != cx.metadata_index || self.rules.1.len() >= CACHED_RULES_MAX {
             self.rules = (cx.metadata_index, BTreeMap::new());
         }
@@ -392,7 +392,7 @@ impl SharePartitionManager {
     }
 
     /// Sets the start offset of a group.
-    pub fn begin(&mut self, cx: &mut Context, key: &ShareKey, offset: i64) {
+    pub(crate) fn begin(&mut self, cx: &mut Context, key: &ShareKey, offset: i64) {
         let holds = self.rules(cx, &key.1).holds;
         if let Some(WindowState::NoStartOffset(epochs)) = self.windows.get(key) {
             let open = OpenWindow {
@@ -405,7 +405,7 @@ impl SharePartitionManager {
     }
 
     /// Acquires records for a member, from those that were read from `from` on.
-    pub fn acquire(
+    pub(crate) fn acquire(
         &mut self,
         cx: &mut Context,
         key: &ShareKey,
@@ -426,14 +426,20 @@ impl SharePartitionManager {
     }
 
     /// Whether the group's next offset is no longer this one.
-    pub fn has_moved(&mut self, cx: &Context, key: &ShareKey, from: i64) -> bool {
+    pub(crate) fn has_moved(&mut self, cx: &Context, key: &ShareKey, from: i64) -> bool {
         let rules = self.rules(cx, &key.1);
         matches!(self.windows.get(key), Some(WindowState::Open(open)) if open.window.next_offset(&rules) != Some(from))
     }
 
     /// Makes a request wait until there may be records for it in these partitions. One [`Notification::Readable`]
     /// follows.
-    pub fn wait(&mut self, cx: &mut Context, id: RequestId, partitions: Vec<LogKey>, deadline_ms: u64) {
+    pub(crate) fn wait(
+        &mut self,
+        cx: &mut Context,
+        id: RequestId,
+        partitions: Vec<LogKey>,
+        deadline_ms: u64,
+    ) {
         let wait_limit = WaitLimit {
             deadline_ms: Some(deadline_ms),
             connection: Some(id.connection),
@@ -445,12 +451,12 @@ impl SharePartitionManager {
     }
 
     /// Wakes the requests that wait for records of a partition.
-    pub fn wake(&mut self, log: LogKey) {
+    pub(crate) fn wake(&mut self, log: LogKey) {
         self.woken.extend(self.readers.wake(log));
     }
 
     /// Queues a request to read again. One [`Notification::Readable`] follows.
-    pub fn read_again(&mut self, id: RequestId) {
+    pub(crate) fn read_again(&mut self, id: RequestId) {
         self.woken.push_back(id);
     }
 
@@ -459,14 +465,14 @@ impl SharePartitionManager {
     }
 
     /// Wakes all waiting requests when the broker shuts down.
-    pub fn wake_all(&mut self, cx: &mut Context) {
+    pub(crate) fn wake_all(&mut self, cx: &mut Context) {
         for id in self.woken.drain(..).chain(self.readers.drain()) {
             cx.notify(Notification::Readable(id));
         }
     }
 
     /// Drops the windows of a partition whose leader or leader epoch has changed, because they may be outdated.
-    pub fn forget_log(&mut self, cx: &mut Context, log: LogKey) {
+    pub(crate) fn forget_log(&mut self, cx: &mut Context, log: LogKey) {
         let of_log = self.windows.range((log, Str::EMPTY)..);
         let keys: Vec<ShareKey> = of_log
             .map(|(key, _)| key)
@@ -486,7 +492,7 @@ impl SharePartitionManager {
     ///
     /// # Errors
     /// Those of [`ShareWindow::acknowledge`], and why the window cannot be read.
-    pub fn acknowledge(
+    pub(crate) fn acknowledge(
         &mut self,
         cx: &mut Context,
         key: &ShareKey,
@@ -511,18 +517,18 @@ impl SharePartitionManager {
     }
 
     /// Whether acknowledgements of a request are not stored yet. [`Notification::Readable`] follows when they are.
-    pub fn wait_until_stored(&mut self, id: RequestId) -> bool {
+    pub(crate) fn wait_until_stored(&mut self, id: RequestId) -> bool {
         let storing = self.storing.get_mut(&id).filter(|storing| storing.missing > 0);
         storing.map(|storing| storing.waits = true).is_some()
     }
 
     /// The partitions whose acknowledgements could not be stored.
-    pub fn take_stored(&mut self, id: RequestId) -> Vec<(LogKey, ErrorCode)> {
+    pub(crate) fn take_stored(&mut self, id: RequestId) -> Vec<(LogKey, ErrorCode)> {
         self.storing.remove(&id).unwrap_or_default().failed
     }
 
     /// Ends a member's session, and releases its acquired records.
-    pub fn end_session(&mut self, cx: &mut Context, key: &MemberKey) {
+    pub(crate) fn end_session(&mut self, cx: &mut Context, key: &MemberKey) {
         let (group, member) = key;
         for log in self.sessions.end(key).unwrap_or_default() {
             let share_key = (log, group.clone());
@@ -561,7 +567,7 @@ impl SharePartitionManager {
     }
 
     /// Ends the sessions that began on a connection that has closed.
-    pub fn disconnect(&mut self, cx: &mut Context, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, cx: &mut Context, connection: ConnectionId) {
         self.readers.disconnect(connection);
         let at = |sequence| RequestId { connection, sequence };
         let gone = self.storing.range(at(0)..=at(u64::MAX));
@@ -575,7 +581,7 @@ impl SharePartitionManager {
 
     // ---- time
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
             self.deadlines.first_ms(),
             self.preview_deadlines.first_ms(),
@@ -584,7 +590,7 @@ impl SharePartitionManager {
     }
 
     /// Releases records whose locks have expired or that are due, and ends waits whose deadline has passed.
-    pub fn tick(&mut self, cx: &mut Context) {
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
         let (now_ms, unix_ms) = (cx.now.elapsed_ms, cx.now.unix_ms);
         while let Some(key) = self.deadlines.pop_due(now_ms) {
             match self.windows.get_mut(&key) {
@@ -624,7 +630,7 @@ impl SharePartitionManager {
     }
 
     /// Whether [`poll`](Self::poll) has something to do.
-    pub fn needs_poll(&self, cx: &mut Context) -> bool {
+    pub(crate) fn needs_poll(&self, cx: &mut Context) -> bool {
         self.may_resume(cx)
             || !self.unsent.is_empty()
             || !self.with_dead_letters.is_empty()
@@ -633,7 +639,12 @@ impl SharePartitionManager {
 
     /// Resumes a woken request, starts the jobs for scans and dead letters, and sends the queued requests to the
     /// share coordinator.
-    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, coordinators: &mut Coordinators) {
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        coordinators: &mut Coordinators,
+    ) {
         if self.may_resume(cx)
             && let Some(id) = self.woken.pop_front()
         {
@@ -649,7 +660,7 @@ impl SharePartitionManager {
     }
 
     /// Handles a response of the share coordinator.
-    pub fn on_state(&mut self, cx: &mut Context, number: u64, response: StateResponse) {
+    pub(crate) fn on_state(&mut self, cx: &mut Context, number: u64, response: StateResponse) {
         let Some(key) = self.state_requests.remove(&number) else {
             return;
         };

@@ -25,7 +25,7 @@ pub(super) struct ReadClaim {
 
 impl SharePartitionManager {
     /// Whether a group has a window for a partition, and so a start offset.
-    pub fn has_window(&self, key: &ShareKey) -> bool {
+    pub(crate) fn has_window(&self, key: &ShareKey) -> bool {
         matches!(self.windows.get(key), Some(WindowState::Open(_)))
     }
 
@@ -33,7 +33,7 @@ impl SharePartitionManager {
     ///
     /// # Errors
     /// Why the window cannot be read.
-    pub fn plan_read(
+    pub(crate) fn plan_read(
         &mut self,
         cx: &mut Context,
         key: &ShareKey,
@@ -102,7 +102,7 @@ impl SharePartitionManager {
     }
 
     /// Keeps other members from reading a window until [`end_claim`](Self::end_claim).
-    pub fn claim(&mut self, cx: &Context, key: &ShareKey, member: &Str) {
+    pub(crate) fn claim(&mut self, cx: &Context, key: &ShareKey, member: &Str) {
         if let Some(WindowState::Open(open)) = self.windows.get_mut(key) {
             open.claim = Some(ReadClaim {
                 member: member.clone(),
@@ -114,7 +114,7 @@ impl SharePartitionManager {
 
     /// Ends a member's claim, if it has one. If another member has found the window claimed, this wakes the partition's
     /// readers.
-    pub fn end_claim(&mut self, key: &ShareKey, member: &Str) {
+    pub(crate) fn end_claim(&mut self, key: &ShareKey, member: &Str) {
         if let Some(WindowState::Open(open)) = self.windows.get_mut(key)
             && let Some(claim) = open.claim.take_if(|claim| claim.member == *member)
             && claim.is_contended

@@ -41,7 +41,7 @@ struct GroupScans {
 
 impl ScanQueue {
     /// Whether a queued scan may be able to start.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
@@ -187,7 +187,7 @@ impl SharePartitionManager {
     }
 
     /// Applies the result of a scan to its window, and queues the next scan.
-    pub fn on_scanned(&mut self, cx: &mut Context, replicas: &Replicas, done: LogScanDone) {
+    pub(crate) fn on_scanned(&mut self, cx: &mut Context, replicas: &Replicas, done: LogScanDone) {
         let Some(key) = self.scans.finish(done.number) else {
             return;
         };

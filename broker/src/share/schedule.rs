@@ -38,17 +38,17 @@ struct ScheduledRecord {
 
 impl DeliverySchedule {
     /// The number of records that wait.
-    pub fn count(&self) -> i64 {
+    pub(crate) fn count(&self) -> i64 {
         i64::try_from(self.waiting.len()).unwrap_or(i64::MAX)
     }
 
     /// The number of records that wait for their time.
-    pub fn count_delayed(&self) -> i64 {
+    pub(crate) fn count_delayed(&self) -> i64 {
         i64::try_from(self.times.len()).unwrap_or(i64::MAX)
     }
 
     /// The number of delayed records that a retention of `retention_ms` may delete before they are due.
-    pub fn count_due_after(&self, retention_ms: u64) -> i64 {
+    pub(crate) fn count_due_after(&self, retention_ms: u64) -> i64 {
         let waiting = self.waiting.values();
         waiting
             .map(|record| i64::from(record.is_delayed && record.label.is_due_after(retention_ms)))
@@ -56,7 +56,7 @@ impl DeliverySchedule {
     }
 
     /// The number of records that are held because their time is invalid.
-    pub fn count_invalid_times(&self) -> i64 {
+    pub(crate) fn count_invalid_times(&self) -> i64 {
         let waiting = self.waiting.values();
         waiting
             .map(|record| i64::from(record.label.has_invalid_time))
@@ -64,33 +64,33 @@ impl DeliverySchedule {
     }
 
     /// Since when the oldest unfinished record that does not wait has been due.
-    pub fn oldest_due_ms(&self) -> Option<i64> {
+    pub(crate) fn oldest_due_ms(&self) -> Option<i64> {
         self.due_since_ms.values().min().copied()
     }
 
     /// Those of these offsets that wait, in order.
-    pub fn waiting_in(&self, offsets: &Range<i64>) -> impl Iterator<Item = i64> {
+    pub(crate) fn waiting_in(&self, offsets: &Range<i64>) -> impl Iterator<Item = i64> {
         let waiting = self.waiting.range(offsets.start.min(offsets.end)..offsets.end);
         waiting.map(|(offset, _)| *offset)
     }
 
     /// Its memory, in entries of about the size of a window's run.
-    pub fn size_in_runs(&self) -> usize {
+    pub(crate) fn size_in_runs(&self) -> usize {
         self.waiting.len() + self.keys.len() + self.due_since_ms.len() / 4
     }
 
     /// The lowest offset that waits.
-    pub fn first(&self) -> Option<i64> {
+    pub(crate) fn first(&self) -> Option<i64> {
         self.waiting.keys().next().copied()
     }
 
     /// When the next record is due, in milliseconds since 1970.
-    pub fn next_due_ms(&self) -> Option<i64> {
+    pub(crate) fn next_due_ms(&self) -> Option<i64> {
         self.times.first().map(|(due_ms, _)| *due_ms)
     }
 
     /// Adds an unfinished record after all earlier ones. Returns whether it has to wait.
-    pub fn enter(&mut self, offset: i64, label: Label, deliveries: i16, unix_ms: i64) -> bool {
+    pub(crate) fn enter(&mut self, offset: i64, label: Label, deliveries: i16, unix_ms: i64) -> bool {
         if let Some(key) = label.key {
             self.keys.insert(offset, key);
             self.key_queues.insert((key, offset));
@@ -115,7 +115,7 @@ impl DeliverySchedule {
     }
 
     /// Returns the records that become available because the clock has reached this time.
-    pub fn advance_clock(&mut self, unix_ms: i64) -> Vec<FreedRecord> {
+    pub(crate) fn advance_clock(&mut self, unix_ms: i64) -> Vec<FreedRecord> {
         let mut freed = Vec::new();
         while self.next_due_ms().is_some_and(|due_ms| due_ms <= unix_ms)
             && let Some((_, offset)) = self.times.pop_first()
@@ -130,7 +130,7 @@ impl DeliverySchedule {
 
     /// Removes records that no leader will deliver again. Returns the next records with their keys, if these become
     /// available.
-    pub fn finish(&mut self, offsets: Range<i64>) -> Vec<FreedRecord> {
+    pub(crate) fn finish(&mut self, offsets: Range<i64>) -> Vec<FreedRecord> {
         let mut freed = Vec::new();
         while let Some((&offset, &key)) = self.keys.range(offsets.clone()).next() {
             self.keys.remove(&offset);
@@ -149,7 +149,7 @@ impl DeliverySchedule {
     }
 
     /// Takes out the waiting records with these offsets, which are no longer in the log.
-    pub fn take(&mut self, offsets: Range<i64>) -> Vec<FreedRecord> {
+    pub(crate) fn take(&mut self, offsets: Range<i64>) -> Vec<FreedRecord> {
         let mut taken = Vec::new();
         for (offset, waiting) in self.waiting.extract_if(offsets, |_, _| true) {
             if let Some(due_ms) = waiting.label.due_ms {

@@ -52,7 +52,7 @@ pub(crate) struct ShareSessions {
 }
 
 impl ShareSessions {
-    pub fn new(memory: &MemoryLedger) -> ShareSessions {
+    pub(crate) fn new(memory: &MemoryLedger) -> ShareSessions {
         ShareSessions {
             sessions: BTreeMap::new(),
             by_connection: BTreeSet::new(),
@@ -65,7 +65,7 @@ impl ShareSessions {
     ///
     /// # Errors
     /// SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH, SHARE_SESSION_LIMIT_REACHED.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         member: &MemberKey,
         epoch: i32,
@@ -111,7 +111,7 @@ impl ShareSessions {
     ///
     /// # Errors
     /// SHARE_SESSION_LIMIT_REACHED: the sessions together have too many partitions, or this one far more than exist.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         member: &MemberKey,
         added: impl Iterator<Item = LogKey>,
@@ -146,7 +146,7 @@ impl ShareSessions {
     }
 
     /// The partitions of a member's session. The order rotates with each call, because the first one may fill a response.
-    pub fn rotate_partitions(&mut self, member: &MemberKey) -> Vec<LogKey> {
+    pub(crate) fn rotate_partitions(&mut self, member: &MemberKey) -> Vec<LogKey> {
         let Some(session) = self.sessions.get_mut(member) else {
             return Vec::new();
         };
@@ -159,7 +159,7 @@ impl ShareSessions {
     }
 
     /// Ends a session. Returns its partitions; `None` if there was no session.
-    pub fn end(&mut self, member: &MemberKey) -> Option<BTreeSet<LogKey>> {
+    pub(crate) fn end(&mut self, member: &MemberKey) -> Option<BTreeSet<LogKey>> {
         let session = self.sessions.remove(member)?;
         self.by_connection.remove(&(session.connection, member.clone()));
         self.partitions -= session.partitions.len();
@@ -168,7 +168,7 @@ impl ShareSessions {
     }
 
     /// Members whose sessions began on a connection.
-    pub fn of_connection(&self, connection: ConnectionId) -> Vec<MemberKey> {
+    pub(crate) fn of_connection(&self, connection: ConnectionId) -> Vec<MemberKey> {
         let from = (connection, (Str::EMPTY, Str::EMPTY));
         let members = self.by_connection.range(from..);
         members
@@ -178,7 +178,7 @@ impl ShareSessions {
     }
 
     /// Whether a member of the group has a session here.
-    pub fn has_group(&self, group: &Str) -> bool {
+    pub(crate) fn has_group(&self, group: &Str) -> bool {
         let mut members = self.sessions.range((group.clone(), Str::EMPTY)..);
         members.next().is_some_and(|((owner, _), _)| owner == group)
     }

@@ -20,7 +20,7 @@ pub(crate) struct SharedLog {
 }
 
 impl SharedLog {
-    pub fn of(partition: &Partition, rules: &ShareRules) -> SharedLog {
+    pub(crate) fn of(partition: &Partition, rules: &ShareRules) -> SharedLog {
         SharedLog {
             leader_epoch: partition.leader_epoch,
             start: partition.start_offset(),
@@ -49,7 +49,7 @@ pub(crate) struct RecordRead {
 
 impl RecordRead {
     /// Reads from memory, or returns a job. Also returns the job that finds aborted transactions, if one is needed.
-    pub fn start(
+    pub(crate) fn start(
         &self,
         cx: &Context,
         replicas: &Replicas,

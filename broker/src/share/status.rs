@@ -55,7 +55,7 @@ impl PreviewSource {
 impl SharePartitionManager {
     /// The status of a group whose start offset at the share coordinator is `start_offset`. Starts the scans that make
     /// the next status complete.
-    pub fn status(
+    pub(crate) fn status(
         &mut self,
         cx: &mut Context,
         key: &ShareKey,

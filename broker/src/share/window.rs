@@ -164,7 +164,7 @@ pub(crate) struct ShareWindow {
 
 impl ShareWindow {
     /// The window of a group that starts at this offset.
-    pub fn begin(start: i64) -> ShareWindow {
+    pub(crate) fn begin(start: i64) -> ShareWindow {
         ShareWindow {
             start,
             end: start,
@@ -176,7 +176,7 @@ impl ShareWindow {
     }
 
     /// A window from its stored state. Records without a stored state were never delivered.
-    pub fn restore(start: i64, saved: &[StateBatch], rules: &ShareRules) -> ShareWindow {
+    pub(crate) fn restore(start: i64, saved: &[StateBatch], rules: &ShareRules) -> ShareWindow {
         let mut window = ShareWindow {
             start_is_unsaved: false,
             ..ShareWindow::begin(start)
@@ -221,12 +221,12 @@ impl ShareWindow {
     }
 
     /// Its memory, in runs.
-    pub fn size_in_runs(&self) -> usize {
+    pub(crate) fn size_in_runs(&self) -> usize {
         self.runs.len() + self.held.schedule.size_in_runs()
     }
 
     /// When the next lock expires.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let deadlines = self.runs.values().filter_map(|run| match run.state {
             RecordState::Acquired(_, until_ms) => Some(until_ms),
             _ => None,
@@ -235,7 +235,7 @@ impl ShareWindow {
     }
 
     /// The offset to read for the next member; `None` if the group has acquired as many records as it may.
-    pub fn next_offset(&self, rules: &ShareRules) -> Option<i64> {
+    pub(crate) fn next_offset(&self, rules: &ShareRules) -> Option<i64> {
         let mut runs = self.runs.iter();
         let available = runs.find(|(_, run)| run.state == RecordState::Available);
         available
@@ -245,19 +245,19 @@ impl ShareWindow {
     }
 
     /// All earlier records are finished.
-    pub fn start(&self) -> i64 {
+    pub(crate) fn start(&self) -> i64 {
         self.start
     }
 
     /// The offset after the last record that the group has seen.
-    pub fn end(&self) -> i64 {
+    pub(crate) fn end(&self) -> i64 {
         self.end
     }
 
     // ---- acquiring records
 
     /// Acquires records for a member, in order, from those that were read from `from` on.
-    pub fn acquire(
+    pub(crate) fn acquire(
         &mut self,
         acquire_request: &AcquireRequest<'_>,
         rules: &ShareRules,
@@ -420,7 +420,7 @@ impl ShareWindow {
     /// # Errors
     /// INVALID_REQUEST: a record was never acquired. INVALID_RECORD_STATE: the member has not acquired all of them.
     /// That includes records before the start, for which Kafka reports success although they may have ended otherwise.
-    pub fn acknowledge(
+    pub(crate) fn acknowledge(
         &mut self,
         member: &Str,
         acknowledgements: &[AcknowledgementBatch],
@@ -457,12 +457,12 @@ impl ShareWindow {
     }
 
     /// Releases the records of a member that is gone. Returns whether there were any.
-    pub fn release(&mut self, member: &Str, rules: &ShareRules) -> bool {
+    pub(crate) fn release(&mut self, member: &Str, rules: &ShareRules) -> bool {
         self.release_matching(rules, |owner, _| owner == member)
     }
 
     /// Releases records whose locks have expired. Returns whether there were any.
-    pub fn expire(&mut self, now_ms: u64, rules: &ShareRules) -> bool {
+    pub(crate) fn expire(&mut self, now_ms: u64, rules: &ShareRules) -> bool {
         self.release_matching(rules, |_, until_ms| until_ms <= now_ms)
     }
 
@@ -485,7 +485,7 @@ impl ShareWindow {
 
     /// Handles a rise of the log start offset: archives the records before it that no member has acquired.
     /// Returns how many unfinished records that were. Each offset that was never read counts as one.
-    pub fn on_log_start_offset(&mut self, log_start: i64) -> i64 {
+    pub(crate) fn on_log_start_offset(&mut self, log_start: i64) -> i64 {
         if log_start <= self.start {
             return 0;
         }
@@ -498,7 +498,7 @@ impl ShareWindow {
     }
 
     /// The number of records that were rejected or delivered too often since the last call.
-    pub fn take_discarded(&mut self) -> i64 {
+    pub(crate) fn take_discarded(&mut self) -> i64 {
         std::mem::take(&mut self.discarded)
     }
 
@@ -506,7 +506,7 @@ impl ShareWindow {
 
     /// Returns the records whose dead letters can be written, from at most this many runs. Call it only while no change
     /// is being stored: their state must be stored first, or a new leader could deliver them again.
-    pub fn dead_letters(&self, most: usize) -> Vec<DeadLetterRange> {
+    pub(crate) fn dead_letters(&self, most: usize) -> Vec<DeadLetterRange> {
         let runs = self.runs.iter().filter(|(_, run)| !run.is_unsaved);
         let dead_letters = runs.filter_map(|(first, run)| match run.state {
             RecordState::Archiving(cause) => Some(DeadLetterRange {
@@ -521,7 +521,7 @@ impl ShareWindow {
     }
 
     /// Archives the records whose dead letters are written, or never will be.
-    pub fn archive_dead_letters(&mut self, dead_letters: &[DeadLetterRange]) {
+    pub(crate) fn archive_dead_letters(&mut self, dead_letters: &[DeadLetterRange]) {
         for dead_letters in dead_letters {
             self.set(
                 dead_letters.first,
@@ -536,7 +536,7 @@ impl ShareWindow {
     // ---- storing
 
     /// The changes since the last call, if there are any.
-    pub fn take_unsaved(&mut self) -> Option<UnsavedChanges> {
+    pub(crate) fn take_unsaved(&mut self) -> Option<UnsavedChanges> {
         let mut batches: Vec<StateBatch> = Vec::new();
         let mut has_changed = std::mem::take(&mut self.start_is_unsaved);
         for (first, run) in &mut self.runs {
@@ -657,7 +657,7 @@ impl ShareWindow {
 #[cfg(test)]
 impl ShareWindow {
     /// Checks the invariants.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let mut at = self.start;
         for (first, run) in &self.runs {
             assert_eq!(*first, at, "no gap in {self:?}");

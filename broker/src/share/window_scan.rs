@@ -31,13 +31,13 @@ pub(super) enum ScanPhase {
 }
 
 impl WindowScan {
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         matches!(self.phase, ScanPhase::Running(_))
     }
 
     /// Ends the window's scans and resets their goal. A queue's status needs the labels of all records, so the end
     /// of such scans is noted as the time of its counts.
-    pub fn end(&mut self, now_ms: u64) {
+    pub(crate) fn end(&mut self, now_ms: u64) {
         self.phase = ScanPhase::Idle;
         if std::mem::take(&mut self.goal) == ScanGoal::AllLabels {
             self.counted_ms = Some(now_ms);

@@ -101,21 +101,21 @@ impl ShareAccount {
     }
 
     /// What it may always take; `None` without a limit.
-    pub fn guaranteed_bytes(&self) -> Option<usize> {
+    pub(crate) fn guaranteed_bytes(&self) -> Option<usize> {
         self.terms.map(|terms| terms.guaranteed_bytes)
     }
 
-    pub fn can_forget(&self) -> bool {
+    pub(crate) fn can_forget(&self) -> bool {
         self.terms.is_some_and(|terms| terms.priority < Priority::Lasting)
     }
 
     /// What it may take now, beside the others in `all`.
-    pub fn capacity_bytes(&self, all: &[Arc<ShareAccount>]) -> Option<usize> {
+    pub(crate) fn capacity_bytes(&self, all: &[Arc<ShareAccount>]) -> Option<usize> {
         let ceiling_bytes = self.ceiling_bytes.load(Relaxed).max(self.terms?.share_bytes);
         Some(self.capacity_without_pressure(all)?.min(ceiling_bytes))
     }
 
-    pub fn capacity_without_pressure(&self, all: &[Arc<ShareAccount>]) -> Option<usize> {
+    pub(crate) fn capacity_without_pressure(&self, all: &[Arc<ShareAccount>]) -> Option<usize> {
         let terms = self.terms?;
         let others = all.iter().filter(|other| !std::ptr::eq(&***other, self));
         let lent_bytes: usize = others.clone().map(|other| other.lasting_borrowed_bytes()).sum();
@@ -177,12 +177,12 @@ impl Default for MemoryLedger {
 }
 
 impl MemoryLedger {
-    pub fn new(limit: MemoryLimit) -> MemoryLedger {
+    pub(crate) fn new(limit: MemoryLimit) -> MemoryLedger {
         MemoryLedger::with_terms(limit, |_, _| {})
     }
 
     /// The ledger of a node. Settings that an operator has given take precedence over the usual terms.
-    pub fn from_config(config: &BrokerConfig) -> MemoryLedger {
+    pub(crate) fn from_config(config: &BrokerConfig) -> MemoryLedger {
         let is_set = |name| config.values.set(name).is_some();
         MemoryLedger::with_terms(MemoryLimit::from_config(config), |share, terms| match share {
             MemoryShare::GroupMembers if is_set("klamm.group.memory.bytes") => {
@@ -210,22 +210,22 @@ impl MemoryLedger {
         }
     }
 
-    pub fn has_limit(&self) -> bool {
+    pub(crate) fn has_limit(&self) -> bool {
         self.accounts[0].terms.is_some()
     }
 
-    pub fn meter_of(&self, share: MemoryShare) -> StateMeter {
+    pub(crate) fn meter_of(&self, share: MemoryShare) -> StateMeter {
         StateMeter::new(Arc::clone(&self.accounts[share as usize]), self.accounts.clone())
     }
 
     /// The quota of a table with at most `count_max` entries, each of `entry_bytes`.
-    pub fn new_quota(&self, share: MemoryShare, count_max: usize, entry_bytes: usize) -> EntryQuota {
+    pub(crate) fn new_quota(&self, share: MemoryShare, count_max: usize, entry_bytes: usize) -> EntryQuota {
         EntryQuota::new(&self.meter_of(share), count_max, entry_bytes)
     }
 
     /// Keeps memory free for the state that this node loads if others fail. The kind may then grow to `percent` of its
     /// present size.
-    pub fn set_failover_percent(&self, share: MemoryShare, percent: usize) {
+    pub(crate) fn set_failover_percent(&self, share: MemoryShare, percent: usize) {
         assert!(percent >= 100, "a failover only adds state");
         self.accounts[share as usize]
             .failover_percent
@@ -233,7 +233,7 @@ impl MemoryLedger {
     }
 
     /// Follows the measured memory of the process, since the estimates do not cover all of it.
-    pub fn set_pressure(&self, pressure: MemoryPressure) {
+    pub(crate) fn set_pressure(&self, pressure: MemoryPressure) {
         for account in &self.accounts {
             account.set_pressure(pressure);
         }

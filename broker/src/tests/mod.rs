@@ -108,7 +108,7 @@ pub(crate) struct Harness {
 
 impl Harness {
     /// A node that is up, on an empty disk.
-    pub fn new(settings: &[(&str, &str)]) -> Harness {
+    pub(crate) fn new(settings: &[(&str, &str)]) -> Harness {
         let settings = settings
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -122,7 +122,7 @@ impl Harness {
     }
 
     /// A node on the contents of a disk; it may refuse to start.
-    pub fn try_open(
+    pub(crate) fn try_open(
         disk: MemoryFs,
         settings: Vec<(String, String)>,
         unopened: Option<Vec<Job>>,
@@ -185,13 +185,13 @@ impl Harness {
     }
 
     /// Opens all logs.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.open_logs();
         assert!(self.state_machines.node.is_ready(), "a node alone is up at once");
     }
 
     /// The same, without checking the result.
-    pub fn open_logs(&mut self) {
+    pub(crate) fn open_logs(&mut self) {
         for job in self.unopened.take().unwrap_or_default() {
             let done = job.run(&self.fs);
             self.event(Event::Job(done));
@@ -199,14 +199,14 @@ impl Harness {
     }
 
     /// The same disk with another process, after the first one was killed.
-    pub fn restart(self) -> Harness {
+    pub(crate) fn restart(self) -> Harness {
         let mut harness = self.restart_slowly();
         harness.begin();
         harness
     }
 
     /// The same, but no log is open before [`begin`](Self::begin).
-    pub fn restart_slowly(self) -> Harness {
+    pub(crate) fn restart_slowly(self) -> Harness {
         let Harness {
             disk,
             settings,
@@ -217,11 +217,11 @@ impl Harness {
         Harness::open(disk.kill(), settings, Some(Vec::new()))
     }
 
-    pub fn connect(&mut self, id: ConnectionId) {
+    pub(crate) fn connect(&mut self, id: ConnectionId) {
         self.connect_as(id, Identity::anonymous());
     }
 
-    pub fn connect_as(&mut self, id: ConnectionId, identity: Identity) {
+    pub(crate) fn connect_as(&mut self, id: ConnectionId, identity: Identity) {
         let info = ConnectionInfo {
             listener: "PLAINTEXT".into(),
             peer: ([127, 0, 0, 1], 40_000).into(),
@@ -233,7 +233,7 @@ impl Harness {
     }
 
     /// Passes in an event, and carries out all effects that follow.
-    pub fn event(&mut self, event: Event) {
+    pub(crate) fn event(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.state_machines.handle(self.now, event, &mut effects);
         let mut effects: std::collections::VecDeque<Effect> = effects.into();
@@ -312,12 +312,12 @@ impl Harness {
         }
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.event(Event::Tick);
     }
 
     /// Advances the time, with a tick at each deadline of the node.
-    pub fn pass_ms(&mut self, ms: u64) {
+    pub(crate) fn pass_ms(&mut self, ms: u64) {
         let end = self.now.elapsed_ms + ms;
         while let deadline = self.state_machines.next_deadline_ms()
             && deadline <= end
@@ -334,7 +334,7 @@ impl Harness {
     }
 
     /// Stops the I/O queues of all log directories.
-    pub fn stall_io_queues(&mut self) {
+    pub(crate) fn stall_io_queues(&mut self) {
         for (io_queue, _) in self
             .state_machines
             .node
@@ -347,7 +347,7 @@ impl Harness {
     }
 
     /// Lets the I/O queues run their pending jobs, and resumes them.
-    pub fn resume_io_queues(&mut self) {
+    pub(crate) fn resume_io_queues(&mut self) {
         for (io_queue, jobs) in std::mem::take(&mut self.stalled) {
             let dones = io_queue::run(&self.fs, jobs);
             self.event(Event::IoQueue(io_queue, dones));
@@ -355,11 +355,11 @@ impl Harness {
     }
 
     /// Sends a request and gives its number.
-    pub fn send<M: Message>(&mut self, version: i16, request: &M) -> u64 {
+    pub(crate) fn send<M: Message>(&mut self, version: i16, request: &M) -> u64 {
         self.send_as(CLIENT, "test", version, request)
     }
 
-    pub fn send_as<M: Message>(
+    pub(crate) fn send_as<M: Message>(
         &mut self,
         connection: ConnectionId,
         client_id: &'static str,
@@ -372,7 +372,7 @@ impl Harness {
     }
 
     /// A request as the core gets it.
-    pub fn inbound<M: Message>(
+    pub(crate) fn inbound<M: Message>(
         &mut self,
         connection: ConnectionId,
         client_id: &'static str,
@@ -391,14 +391,14 @@ impl Harness {
     }
 
     /// The response to a request, if it has come.
-    pub fn take_response(&mut self, sequence: u64) -> Option<Response> {
+    pub(crate) fn take_response(&mut self, sequence: u64) -> Option<Response> {
         let times = self.response_counts.get(&sequence).copied().unwrap_or(0);
         assert!(times <= 1, "a request is answered once");
         self.responses.remove(&sequence)
     }
 
     /// The records of the first partition in the response to a Fetch.
-    pub fn first_records(&mut self, sequence: u64) -> Bytes {
+    pub(crate) fn first_records(&mut self, sequence: u64) -> Bytes {
         let Some(Response::Fetch(mut response)) = self.take_response(sequence) else {
             panic!("not answered, or otherwise");
         };
@@ -408,17 +408,22 @@ impl Harness {
     }
 
     /// Sends a request that gets its response at once.
-    pub fn call<M: Message>(&mut self, version: i16, request: &M) -> Response {
+    pub(crate) fn call<M: Message>(&mut self, version: i16, request: &M) -> Response {
         let sequence = self.send(version, request);
         self.take_response(sequence).expect("this is answered at once")
     }
 
-    pub fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
+    pub(crate) fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
         let code = self.try_create_topic(name, partitions, configs);
         assert_eq!(code, ErrorCode::NONE);
     }
 
-    pub fn try_create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> ErrorCode {
+    pub(crate) fn try_create_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        configs: &[(&str, &str)],
+    ) -> ErrorCode {
         match self.call(7, &create_topic_request(name, partitions, configs)) {
             Response::CreateTopics(response) => response.topics[0].error_code,
             other => panic!("{other:?}"),
@@ -426,28 +431,28 @@ impl Harness {
     }
 
     /// The text of a small file.
-    pub fn file(&self, path: &str) -> String {
+    pub(crate) fn file(&self, path: &str) -> String {
         let bytes = sys::read_all(&*self.fs, Path::new(path), 1 << 20).expect("the file is there");
         String::from_utf8(bytes).expect("text")
     }
 
     /// The names in a directory.
-    pub fn names(&self, path: &str) -> Vec<String> {
+    pub(crate) fn names(&self, path: &str) -> Vec<String> {
         let entries = self.fs.list_dir(Path::new(path)).expect("the directory is there");
         entries.into_iter().map(|entry| entry.name).collect()
     }
 
     /// Bytes of a file.
-    pub fn file_len(&self, path: &str) -> u64 {
+    pub(crate) fn file_len(&self, path: &str) -> u64 {
         let file = self.disk.open(Path::new(path), sys::Mode::Read);
         file.and_then(|file| file.len()).expect("the file is there")
     }
 
-    pub fn remove(&self, path: &str) {
+    pub(crate) fn remove(&self, path: &str) {
         self.disk.remove(Path::new(path)).expect("the file is there");
     }
 
-    pub fn make_dir(&self, path: &str) {
+    pub(crate) fn make_dir(&self, path: &str) {
         self.fs
             .create_dir(Path::new(path))
             .expect("a directory can be made");

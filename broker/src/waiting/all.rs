@@ -55,7 +55,7 @@ impl WaitForAll {
     /// Makes `waiter` wait until all `levels` are reached.
     ///
     /// None of them may be reached already: only a later change is noticed.
-    pub fn park(
+    pub(crate) fn park(
         &mut self,
         waiter: Waiter,
         levels: impl IntoIterator<Item = (LogKey, WaitTarget)>,
@@ -80,12 +80,12 @@ impl WaitForAll {
     }
 
     /// The log of `key` is open. Returns the waiters that this completes, oldest first.
-    pub fn opened(&mut self, key: LogKey) -> SmallList<CompletedWait> {
+    pub(crate) fn opened(&mut self, key: LogKey) -> SmallList<CompletedWait> {
         self.settle(key, (WaitTarget::Open, WaitTarget::Open), None)
     }
 
     /// This replica has written `key` up to `offset`.
-    pub fn written(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
+    pub(crate) fn written(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
         self.settle(
             key,
             (WaitTarget::Written(i64::MIN), WaitTarget::Written(offset)),
@@ -94,7 +94,7 @@ impl WaitForAll {
     }
 
     /// This replica has synced `key` up to `offset`.
-    pub fn synced(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
+    pub(crate) fn synced(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
         self.settle(
             key,
             (WaitTarget::Synced(i64::MIN), WaitTarget::Synced(offset)),
@@ -103,7 +103,7 @@ impl WaitForAll {
     }
 
     /// The high watermark of `key` is `offset`.
-    pub fn committed(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
+    pub(crate) fn committed(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
         self.settle(
             key,
             (WaitTarget::Committed(i64::MIN), WaitTarget::Committed(offset)),
@@ -113,7 +113,7 @@ impl WaitForAll {
 
     /// The requests that wait for the high watermark of `key` to reach an offset in `(after, until]`.
     #[inline]
-    pub fn uncommitted(&self, key: LogKey, after: i64, until: i64) -> impl Iterator<Item = RequestId> {
+    pub(crate) fn uncommitted(&self, key: LogKey, after: i64, until: i64) -> impl Iterator<Item = RequestId> {
         let first = ((key, WaitTarget::Committed(after.saturating_add(1))), WaitId::MIN);
         let waits = self.by_level.range(first..);
         let waits = waits.take_while(move |(level, _)| *level <= (key, WaitTarget::Committed(until)));
@@ -124,7 +124,7 @@ impl WaitForAll {
     }
 
     /// Whether anything waits for `key`.
-    pub fn waits_for(&self, key: LogKey) -> bool {
+    pub(crate) fn waits_for(&self, key: LogKey) -> bool {
         let (from, to) = WaitTarget::ALL;
         let mut waits = self
             .by_level
@@ -133,7 +133,7 @@ impl WaitForAll {
     }
 
     /// The logs of all replicas of `key` start at `offset` or later.
-    pub fn deleted(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
+    pub(crate) fn deleted(&mut self, key: LogKey, offset: i64) -> SmallList<CompletedWait> {
         self.settle(
             key,
             (WaitTarget::Deleted(i64::MIN), WaitTarget::Deleted(offset)),
@@ -143,13 +143,18 @@ impl WaitForAll {
 
     /// `key` will never reach the awaited levels (deleted, failed, or led by another broker). Returns the
     /// waiters that wait for nothing else.
-    pub fn fail(&mut self, key: LogKey, code: ErrorCode) -> SmallList<CompletedWait> {
+    pub(crate) fn fail(&mut self, key: LogKey, code: ErrorCode) -> SmallList<CompletedWait> {
         self.settle(key, WaitTarget::ALL, Some(code))
     }
 
     /// The records of `key` from `offset` on are lost: fails the waiters for them.
     #[cold]
-    pub fn fail_from(&mut self, key: LogKey, offset: i64, code: ErrorCode) -> SmallList<CompletedWait> {
+    pub(crate) fn fail_from(
+        &mut self,
+        key: LogKey,
+        offset: i64,
+        code: ErrorCode,
+    ) -> SmallList<CompletedWait> {
         let from = offset.saturating_add(1);
         let written = (WaitTarget::Written(from), WaitTarget::Written(i64::MAX));
         let mut settled = self.settle(key, written, Some(code));
@@ -186,18 +191,18 @@ impl WaitForAll {
     }
 
     /// Returns the waiters whose deadline has passed. What they still waited for fails with REQUEST_TIMED_OUT.
-    pub fn expire(&mut self, now_ms: u64) -> SmallList<CompletedWait> {
+    pub(crate) fn expire(&mut self, now_ms: u64) -> SmallList<CompletedWait> {
         let due = self.index.due(now_ms).into_iter();
         due.filter_map(|id| self.take(id)).collect()
     }
 
     /// The next moment at which [`WaitForAll::expire`] returns a waiter.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.index.next_deadline_ms()
     }
 
     /// Drops the waiters of a connection that is gone.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         for id in self.index.of_connection(connection) {
             self.take(id);
         }

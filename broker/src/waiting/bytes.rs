@@ -46,7 +46,7 @@ pub(crate) enum Watched {
 }
 
 impl Watched {
-    pub fn keys(&self) -> &[LogKey] {
+    pub(crate) fn keys(&self) -> &[LogKey] {
         match self {
             Watched::Keys(keys) => keys,
             Watched::Kept(keys) => keys,
@@ -102,12 +102,12 @@ pub(crate) struct WaitForBytes<T> {
 
 impl<T> WaitForBytes<T> {
     #[cfg(test)]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         WaitForBytes::with_share(1, &MemoryLedger::default())
     }
 
     /// One of so many tables that share [`WAITING_PARTITIONS_MAX`].
-    pub fn with_share(tables: usize, memory: &MemoryLedger) -> Self {
+    pub(crate) fn with_share(tables: usize, memory: &MemoryLedger) -> Self {
         const PARTITION_BYTES: usize = 200;
         let quota = memory.new_quota(
             MemoryShare::WaitingFetches,
@@ -130,7 +130,7 @@ impl<T> WaitForBytes<T> {
 
     /// Adds a partition to a fetch session, or removes it. A request of the session waits for all of them and need not
     /// name them each time.
-    pub fn watch(&mut self, session: i32, key: LogKey, remembers: bool) {
+    pub(crate) fn watch(&mut self, session: i32, key: LogKey, remembers: bool) {
         let watcher = (key, Watcher::Session(session));
         match remembers {
             true => self.by_key.insert(watcher),
@@ -140,7 +140,7 @@ impl<T> WaitForBytes<T> {
 
     /// Parks `payload` until its reader can read `missing` more bytes in `partitions` together. Returns the entry with
     /// the most partitions if the table has too many.
-    pub fn park(
+    pub(crate) fn park(
         &mut self,
         payload: T,
         partitions: Watched,
@@ -187,7 +187,7 @@ impl<T> WaitForBytes<T> {
         largest.map(|(_, id)| *id).and_then(|id| self.take(id))
     }
 
-    pub fn kept_keys_max(&self) -> usize {
+    pub(crate) fn kept_keys_max(&self) -> usize {
         self.quota.guaranteed_count() / 4
     }
 
@@ -229,7 +229,12 @@ impl<T> WaitForBytes<T> {
 
     /// More can be read in `key`. Returns the entries that have enough now, oldest first. `gained` gets the others that
     /// have more than before, with what they still miss.
-    pub fn credit(&mut self, key: LogKey, credit: ReadableBytes, mut gained: impl FnMut(&T, u64)) -> Vec<T> {
+    pub(crate) fn credit(
+        &mut self,
+        key: LogKey,
+        credit: ReadableBytes,
+        mut gained: impl FnMut(&T, u64),
+    ) -> Vec<T> {
         let ids = self.of_key(key);
         let mut ready = Vec::new();
         for id in ids {
@@ -251,28 +256,28 @@ impl<T> WaitForBytes<T> {
     }
 
     /// `key` was deleted or failed. Returns all entries that wait for it, as their readers have to know.
-    pub fn wake(&mut self, key: LogKey) -> Vec<T> {
+    pub(crate) fn wake(&mut self, key: LogKey) -> Vec<T> {
         self.of_key(key)
             .into_iter()
             .filter_map(|id| self.take(id))
             .collect()
     }
 
-    pub fn has_capacity(&self, keys: usize) -> bool {
+    pub(crate) fn has_capacity(&self, keys: usize) -> bool {
         self.quota.admits(self.keys + keys)
     }
 
-    pub fn has_idle(&self) -> bool {
+    pub(crate) fn has_idle(&self) -> bool {
         self.idle > 0
     }
 
     /// `key` has changed. Adds the idle entries that wait for it to `woken`.
-    pub fn wake_idle(&mut self, key: LogKey, woken: &mut impl Extend<T>) {
+    pub(crate) fn wake_idle(&mut self, key: LogKey, woken: &mut impl Extend<T>) {
         woken.extend(self.of_key(key).into_iter().filter_map(|id| self.take_idle(id)));
     }
 
     /// Returns the idle entry of a session, if it has one.
-    pub fn wake_idle_session(&mut self, session: i32) -> Option<T> {
+    pub(crate) fn wake_idle_session(&mut self, session: i32) -> Option<T> {
         self.take_idle(*self.by_session.get(&session)?)
     }
 
@@ -281,7 +286,7 @@ impl<T> WaitForBytes<T> {
     }
 
     /// Returns the entries whose deadline has passed.
-    pub fn expire(&mut self, now_ms: u64) -> Vec<T> {
+    pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<T> {
         self.index
             .due(now_ms)
             .into_iter()
@@ -290,24 +295,24 @@ impl<T> WaitForBytes<T> {
     }
 
     /// The next moment at which [`WaitForBytes::expire`] returns an entry.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.index.next_deadline_ms()
     }
 
     /// Returns the entries of a connection.
-    pub fn wake_connection(&mut self, connection: ConnectionId) -> Vec<T> {
+    pub(crate) fn wake_connection(&mut self, connection: ConnectionId) -> Vec<T> {
         let ids = self.index.of_connection(connection);
         ids.into_iter().filter_map(|id| self.take(id)).collect()
     }
 
     /// Drops the entries of a connection that is gone.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.cancel(connection, |_| true);
         self.forget_kept_keys(connection);
     }
 
     /// Drops some entries of a connection.
-    pub fn cancel(&mut self, connection: ConnectionId, is_meant: impl Fn(&T) -> bool) {
+    pub(crate) fn cancel(&mut self, connection: ConnectionId, is_meant: impl Fn(&T) -> bool) {
         for id in self.index.of_connection(connection) {
             if is_meant(&self.entries[&id].payload) {
                 self.take(id);
@@ -316,7 +321,7 @@ impl<T> WaitForBytes<T> {
     }
 
     /// Returns all entries.
-    pub fn drain(&mut self) -> Vec<T> {
+    pub(crate) fn drain(&mut self) -> Vec<T> {
         let ids: Vec<WaitId> = self.entries.keys().copied().collect();
         ids.into_iter().filter_map(|id| self.take(id)).collect()
     }

@@ -7,7 +7,7 @@ use super::{ConnectionError, socket};
 
 /// The longest response that is accepted: 128 MiB. A Fetch requests less, and a wrong length must not make the client
 /// allocate more.
-pub const FRAME_BYTES_MAX: usize = 128 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 128 << 20;
 
 /// The size of a buffer for short responses, and the free space below which it is replaced.
 const READ_BYTES: usize = 64 << 10;

@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-pub use self::frames::{FRAME_BYTES_MAX, ResponseReader};
+pub use self::frames::ResponseReader;
 pub use self::state_machine::{ConnectionStateMachine, HandshakeStep, SupportedVersions, decode};
 use crate::Call;
 

@@ -32,7 +32,7 @@ pub fn encode_subscription(topics: &[Str]) -> Bytes {
 }
 
 /// The topics of a subscription of any version; `None` when it is malformed.
-pub fn subscribed_topics(metadata: Bytes) -> Option<Vec<Str>> {
+pub(crate) fn subscribed_topics(metadata: Bytes) -> Option<Vec<Str>> {
     let subscription: ConsumerProtocolSubscription = decode(metadata)?;
     Some(subscription.topics)
 }

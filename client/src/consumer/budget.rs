@@ -50,7 +50,7 @@ pub(super) struct ResponseMemory {
 }
 
 impl FetchBudget {
-    pub fn new(max_bytes: i32, pool: Option<&'static MemoryPool>) -> FetchBudget {
+    pub(crate) fn new(max_bytes: i32, pool: Option<&'static MemoryPool>) -> FetchBudget {
         FetchBudget {
             pool,
             max_bytes: usize::try_from(max_bytes).unwrap_or(0),
@@ -60,7 +60,7 @@ impl FetchBudget {
         }
     }
 
-    pub fn has_pool(&self) -> bool {
+    pub(crate) fn has_pool(&self) -> bool {
         self.pool.is_some()
     }
 
@@ -70,7 +70,7 @@ impl FetchBudget {
 
     /// Sends a Fetch within the budget. `is_at_end` says that none of its partitions is known to have records, and
     /// `record_bytes` is the size of their largest recent record.
-    pub fn fetch(
+    pub(crate) fn fetch(
         &self,
         cluster: Cluster,
         broker: i32,
@@ -107,7 +107,7 @@ impl FetchBudget {
     }
 
     /// Sets the decoder's limit for a response.
-    pub fn begin(&self, memory: &mut ResponseMemory, decoder: &mut RecordDecoder) {
+    pub(crate) fn begin(&self, memory: &mut ResponseMemory, decoder: &mut RecordDecoder) {
         let bytes_max = self.decoded_bytes_max();
         decoder.begin(match &mut memory.permit {
             None => DecodeLimits::of_all(bytes_max),
@@ -125,7 +125,7 @@ impl FetchBudget {
     }
 
     /// Counts the records that were decoded from a response, until [`FetchBudget::release`].
-    pub fn end(&mut self, memory: ResponseMemory, decoder: &mut RecordDecoder) {
+    pub(crate) fn end(&mut self, memory: ResponseMemory, decoder: &mut RecordDecoder) {
         if let Some(expansion) = decoder.expansion() {
             self.expansion = expansion;
         }
@@ -145,12 +145,12 @@ impl FetchBudget {
     }
 
     /// Stops counting the returned records.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.returned.clear();
     }
 
     /// Frees the decompressor of a batch that was only partly read.
-    pub fn close_batch(&mut self, decoder: &mut RecordDecoder) {
+    pub(crate) fn close_batch(&mut self, decoder: &mut RecordDecoder) {
         decoder.open_batch = None;
         self.decompressor = self.pool.map(MemoryPool::permit);
     }
@@ -185,7 +185,7 @@ impl ResponseMemory {
     }
 
     /// The size of the response's batches.
-    pub fn records_bytes(&self) -> usize {
+    pub(crate) fn records_bytes(&self) -> usize {
         self.records_bytes
     }
 }

@@ -11,10 +11,10 @@ use klamm_protocol::stored::consumer_protocol::ConsumerProtocolSubscription;
 use super::assignment::{Partitions, Subscriber, decode};
 use crate::group::JoinedMember;
 
-pub const NAME: &str = "cooperative-sticky";
+pub(crate) const NAME: &str = "cooperative-sticky";
 
 /// The index of the member that still reads each partition. Of two claims, that of the later generation counts.
-pub fn owners(members: &[JoinedMember]) -> BTreeMap<TopicPartition, usize> {
+pub(crate) fn owners(members: &[JoinedMember]) -> BTreeMap<TopicPartition, usize> {
     let mut subscriptions: Vec<(usize, ConsumerProtocolSubscription)> = members
         .iter()
         .enumerate()
@@ -34,7 +34,7 @@ pub fn owners(members: &[JoinedMember]) -> BTreeMap<TopicPartition, usize> {
 
 /// Balances the partitions and moves few of them. One that changes its owner goes to no member yet: the owner gives it up
 /// and joins again, and that rebalance assigns it.
-pub fn assign(
+pub(crate) fn assign(
     members: &[Subscriber],
     counts: &BTreeMap<Str, i32>,
     owners: &BTreeMap<TopicPartition, usize>,

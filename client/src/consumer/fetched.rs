@@ -28,7 +28,7 @@ pub(super) struct DecodeLimits {
 
 impl DecodeLimits {
     /// Limits under which a record may have any size.
-    pub fn of_all(bytes_max: usize) -> DecodeLimits {
+    pub(crate) fn of_all(bytes_max: usize) -> DecodeLimits {
         DecodeLimits {
             bytes_max,
             deferred_above: usize::MAX,
@@ -57,7 +57,7 @@ pub(super) struct OpenBatch {
 }
 
 impl OpenBatch {
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.rest.memory_bytes()
     }
 }
@@ -70,21 +70,21 @@ impl fmt::Debug for OpenBatch {
 
 impl RecordDecoder {
     /// Begins a response.
-    pub fn begin(&mut self, limits: DecodeLimits) {
+    pub(crate) fn begin(&mut self, limits: DecodeLimits) {
         (self.limits, self.decoded_bytes, self.encoded_bytes) = (limits, 0, 0);
     }
 
-    pub fn decoded_bytes(&self) -> usize {
+    pub(crate) fn decoded_bytes(&self) -> usize {
         self.decoded_bytes
     }
 
     /// Whether the response has reached its limit, so that its other records are left out.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.decoded_bytes >= self.limits.bytes_max
     }
 
     /// By which factor the records of this response have grown; `None` without records.
-    pub fn expansion(&self) -> Option<usize> {
+    pub(crate) fn expansion(&self) -> Option<usize> {
         (self.decoded_bytes > 0).then(|| self.decoded_bytes.div_ceil(self.encoded_bytes.max(1)))
     }
 
@@ -97,7 +97,7 @@ impl RecordDecoder {
     /// # Errors
     /// If the first records are damaged or too large. Records before those are returned first, and the error comes with
     /// the next Fetch.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         topic: &Str,
         partition: i32,

@@ -26,7 +26,7 @@ pub(super) struct IdleWaits {
 impl IdleWaits {
     /// The wait of the next Fetch to a broker, whose partitions are all read to their ends. An extended wait ends at a
     /// [tick](klamm_support::clock::until_tick), together with those of the other idle consumers.
-    pub fn begin_wait(
+    pub(crate) fn begin_wait(
         &mut self,
         broker: i32,
         usual: Duration,
@@ -48,7 +48,7 @@ impl IdleWaits {
     }
 
     /// Notes the end of a Fetch.
-    pub fn on_response(&mut self, broker: i32, has_records: bool) {
+    pub(crate) fn on_response(&mut self, broker: i32, has_records: bool) {
         self.brokers.remove(&broker);
         self.empty_fetches = if has_records {
             0
@@ -57,11 +57,11 @@ impl IdleWaits {
         };
     }
 
-    pub fn waits_at(&self, broker: i32) -> bool {
+    pub(crate) fn waits_at(&self, broker: i32) -> bool {
         self.brokers.contains(&broker)
     }
 
-    pub fn waits_anywhere(&self) -> bool {
+    pub(crate) fn waits_anywhere(&self) -> bool {
         !self.brokers.is_empty()
     }
 }

@@ -179,7 +179,7 @@ impl<R: GroupProtocol> Membership<R> {
     }
 
     /// Requests a rebalance, because the work to assign has changed.
-    pub fn rejoin(&mut self) {
+    pub(crate) fn rejoin(&mut self) {
         self.has_changed = true;
     }
 

@@ -22,7 +22,7 @@ const IN_FLIGHT_MAX: usize = 5;
 
 /// The producer id and epoch from the broker, by which it detects duplicate batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProducerIdAndEpoch {
+pub(crate) struct ProducerIdAndEpoch {
     /// Producer id.
     pub id: i64,
     /// Producer epoch.
@@ -31,7 +31,7 @@ pub struct ProducerIdAndEpoch {
 
 /// Limits and times for batches.
 #[derive(Clone, Copy, Debug)]
-pub struct BatchLimits {
+pub(crate) struct BatchLimits {
     /// The codec.
     pub compression: Compression,
     /// The largest batch, in bytes before compression.
@@ -48,7 +48,7 @@ pub struct BatchLimits {
 
 /// The result of sending a batch.
 #[derive(Clone, Debug)]
-pub enum BatchOutcome {
+pub(crate) enum BatchOutcome {
     /// The batch is in the log, beginning at this offset; -1 if the broker no longer knows the offset.
     Written(i64),
     /// The result is unknown, or the broker cannot accept the batch now: repeat it.
@@ -58,7 +58,7 @@ pub enum BatchOutcome {
 }
 
 /// The result of a batch: its first offset (-1 if that is unknown), or an error. `W` stands for the senders of its records.
-pub type CompletedBatch<W> = (W, Result<i64, Error>);
+pub(crate) type CompletedBatch<W> = (W, Result<i64, Error>);
 
 struct OpenBatch<W> {
     builder: BatchBuilder,
@@ -101,7 +101,7 @@ impl<W> Default for PartitionQueue<W> {
 }
 
 /// The records that a producer has not delivered yet. Times count from the producer's start.
-pub struct RecordAccumulator<W> {
+pub(crate) struct RecordAccumulator<W> {
     limits: BatchLimits,
     identity: Option<ProducerIdAndEpoch>,
     queues: BTreeMap<TopicPartition, PartitionQueue<W>>,
@@ -112,7 +112,7 @@ pub struct RecordAccumulator<W> {
 
 impl<W> RecordAccumulator<W> {
     /// Starts without any records.
-    pub fn new(limits: BatchLimits) -> RecordAccumulator<W> {
+    pub(crate) fn new(limits: BatchLimits) -> RecordAccumulator<W> {
         RecordAccumulator {
             limits,
             identity: None,
@@ -123,7 +123,7 @@ impl<W> RecordAccumulator<W> {
 
     /// Adds a record to the last batch of its partition. If it needs a new batch, `begin` returns that batch's `W` and
     /// its creation time. Returns the batch's `W`, and the record's number in the batch.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         topic_partition: TopicPartition,
         record: &ProducerRecord,
@@ -158,7 +158,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Adds a batch that the caller has filled, behind all others of its partition.
-    pub fn add_batch(
+    pub(crate) fn add_batch(
         &mut self,
         topic_partition: TopicPartition,
         builder: BatchBuilder,
@@ -176,7 +176,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Makes the present batches due. They still take records until they are sent.
-    pub fn stop_lingering(&mut self) {
+    pub(crate) fn stop_lingering(&mut self) {
         for queue in self.queues.values_mut() {
             if let Some(last) = queue.forming.back_mut() {
                 last.lingers = false;
@@ -185,24 +185,24 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Whether batches are waiting for a producer id and epoch.
-    pub fn needs_identity(&self) -> bool {
+    pub(crate) fn needs_identity(&self) -> bool {
         self.identity.is_none()
     }
 
     /// Sets the producer id and epoch for later batches. Those in flight keep theirs.
-    pub fn set_identity(&mut self, identity: ProducerIdAndEpoch) {
+    pub(crate) fn set_identity(&mut self, identity: ProducerIdAndEpoch) {
         self.identity = Some(identity);
         self.abort_error = None;
     }
 
     /// The error that stopped sending, until there is a new producer id or epoch.
-    pub fn abort_error(&self) -> Option<&Error> {
+    pub(crate) fn abort_error(&self) -> Option<&Error> {
         self.abort_error.as_ref()
     }
 
     /// Fails all batches that are not in flight, and does not retry those that are. Sends nothing until there is a new
     /// producer id or epoch.
-    pub fn abort_batches(&mut self, error: &Error) -> Vec<CompletedBatch<W>> {
+    pub(crate) fn abort_batches(&mut self, error: &Error) -> Vec<CompletedBatch<W>> {
         self.abort_error.get_or_insert_with(|| error.clone());
         self.identity = None;
         let mut waiting = Vec::new();
@@ -222,7 +222,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// The partitions whose next batch can be sent now. With `flush_now`, batches do not wait for more records.
-    pub fn ready(&self, now: Duration, flush_now: bool) -> Vec<TopicPartition> {
+    pub(crate) fn ready(&self, now: Duration, flush_now: bool) -> Vec<TopicPartition> {
         let ready = self
             .queues
             .iter()
@@ -233,7 +233,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// When the next batch can be sent, of those that cannot be sent now.
-    pub fn next_due(&self, now: Duration, flush_now: bool) -> Option<Duration> {
+    pub(crate) fn next_due(&self, now: Duration, flush_now: bool) -> Option<Duration> {
         self.queues
             .values()
             .filter_map(|queue| self.due(queue, flush_now))
@@ -262,7 +262,12 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Whether another batch of a partition can be sent right behind those that were just taken, on the same connection.
-    pub fn can_follow(&self, topic_partition: &TopicPartition, now: Duration, flush_now: bool) -> bool {
+    pub(crate) fn can_follow(
+        &self,
+        topic_partition: &TopicPartition,
+        now: Duration,
+        flush_now: bool,
+    ) -> bool {
         let Some((queue, identity)) = self.queues.get(topic_partition).zip(self.identity) else {
             return false;
         };
@@ -275,7 +280,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Takes a partition's next batch, which is then in flight; `None` if it needs a producer id and there is none.
-    pub fn take(&mut self, topic_partition: &TopicPartition) -> Option<Batch> {
+    pub(crate) fn take(&mut self, topic_partition: &TopicPartition) -> Option<Batch> {
         let identity = self.identity;
         let queue = self.queues.get_mut(topic_partition)?;
         if queue.sending.iter().all(|sending| sending.in_flight) {
@@ -313,7 +318,7 @@ impl<W> RecordAccumulator<W> {
 
     /// Handles the result of a partition's first batch in flight. Returns `None` if the batch will be retried. Call it for
     /// all batches that were sent together before taking another one.
-    pub fn done(
+    pub(crate) fn done(
         &mut self,
         topic_partition: &TopicPartition,
         outcome: BatchOutcome,
@@ -369,7 +374,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Fails batches that have waited too long for a producer id.
-    pub fn expire(&mut self, error: &Error, now: Duration) -> Vec<CompletedBatch<W>> {
+    pub(crate) fn expire(&mut self, error: &Error, now: Duration) -> Vec<CompletedBatch<W>> {
         let mut completed = Vec::new();
         for queue in self.queues.values_mut() {
             while let Some(batch) = queue
@@ -383,7 +388,7 @@ impl<W> RecordAccumulator<W> {
     }
 
     /// Whether every record has its result.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queues
             .values()
             .all(|queue| queue.sending.is_empty() && queue.forming.is_empty())

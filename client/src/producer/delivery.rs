@@ -54,7 +54,7 @@ pub(super) struct ProducerState {
 }
 
 impl SharedProducer {
-    pub fn new(limits: BatchLimits) -> SharedProducer {
+    pub(crate) fn new(limits: BatchLimits) -> SharedProducer {
         SharedProducer {
             began: Instant::now(),
             state: Mutex::new(ProducerState {
@@ -66,11 +66,11 @@ impl SharedProducer {
     }
 
     /// The time since the producer's start.
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    pub fn state(&self) -> MutexGuard<'_, ProducerState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, ProducerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

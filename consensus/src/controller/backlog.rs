@@ -20,6 +20,7 @@ pub(super) const CHANGE_COST: usize = 8;
 pub(crate) struct StepBudget(usize);
 
 impl StepBudget {
+    #[cfg(test)]
     pub(crate) const UNLIMITED: StepBudget = StepBudget(usize::MAX);
 
     /// A budget for changing this many partitions.

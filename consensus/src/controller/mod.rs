@@ -32,9 +32,13 @@ mod topics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(crate) use backlog::{Departure, StepBudget, Sweep};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::bug::PlantedBug;
+use partition::{LeaderCandidates, MinIsr, PartitionChange};
+pub(crate) use parts::RequestParts;
+pub(crate) use sessions::{BrokerSessions, FenceCause};
 
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};
@@ -44,16 +48,11 @@ use crate::replay::replay_reusing;
 use crate::reports::REPORTS_FEATURE;
 use crate::request::{ControllerRequest, ControllerResponse};
 use crate::snapshot::partition_record;
-pub(crate) use backlog::{Departure, StepBudget, Sweep};
-use partition::{LeaderCandidates, MinIsr, PartitionChange};
-pub(crate) use parts::RequestParts;
-pub use sessions::BrokerSessions;
-pub(crate) use sessions::FenceCause;
 
 /// Partitions that one request may create (Kafka: MAX_RECORDS_PER_USER_OP).
-pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
+pub(crate) const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
 /// Producer ids in a block (Kafka: ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE).
-pub const PRODUCER_ID_BLOCK: i32 = 1_000;
+pub(crate) const PRODUCER_ID_BLOCK: i32 = 1_000;
 /// The setting that makes a topic a mirror of one in another cluster.
 pub const MIRROR_SOURCE: &str = "klamm.mirror.source";
 /// The cluster-wide setting with the ids of the drained brokers.
@@ -70,7 +69,7 @@ const PRODUCER_ID_REGIONS: u64 = 1 << 22;
 /// in itself.
 const PARTITIONS_PER_RECORD: usize = 5_000;
 /// The longest value of a setting, in bytes.
-pub const MAX_CONFIG_VALUE_BYTES: usize = 32_767;
+pub(crate) const MAX_CONFIG_VALUE_BYTES: usize = 32_767;
 
 /// The broker's table of settings, restricted to topics and brokers.
 pub trait ConfigRules: Send + Sync {
@@ -160,7 +159,7 @@ pub struct TopicDefaults {
 
 /// The result of one request.
 #[derive(Debug)]
-pub struct ControllerDecision {
+pub(crate) struct ControllerDecision {
     /// The records to commit, in this order.
     pub records: Vec<MetadataRecord>,
     /// The response, to be sent once the records are committed.
@@ -177,14 +176,14 @@ pub(crate) struct StepDecision {
 }
 
 /// The part of the metadata node that decides requests.
-pub struct Controller {
+pub(crate) struct Controller {
     rules: Arc<dyn ConfigRules>,
     defaults: TopicDefaults,
 }
 
 impl Controller {
     /// A controller with the broker's settings.
-    pub fn new(rules: Arc<dyn ConfigRules>, defaults: TopicDefaults) -> Controller {
+    pub(crate) fn new(rules: Arc<dyn ConfigRules>, defaults: TopicDefaults) -> Controller {
         Controller { rules, defaults }
     }
 
@@ -204,7 +203,8 @@ impl Controller {
     }
 
     /// Decides one request. `next_index` is the Raft index that the first record will have.
-    pub fn decide(
+    #[cfg(test)]
+    pub(crate) fn decide(
         &self,
         image: &MetadataImage,
         sessions: &mut BrokerSessions,

@@ -39,7 +39,7 @@ const FORGET_TICKS: u64 = 1_200;
 const MISSING_START_SESSIONS: u64 = 2;
 
 /// The state of each broker since this controller became active.
-pub struct BrokerSessions {
+pub(crate) struct BrokerSessions {
     now: u64,
     session_ticks: u64,
     /// The longest session that a broker's leases rely on, once one is known.
@@ -136,7 +136,7 @@ impl BrokerSession {
 
 impl BrokerSessions {
     /// Starts a session with the full timeout for every active broker.
-    pub fn new(image: &MetadataImage, session_ticks: u64) -> BrokerSessions {
+    pub(crate) fn new(image: &MetadataImage, session_ticks: u64) -> BrokerSessions {
         let mut sessions = BrokerSessions {
             now: 0,
             session_ticks,

@@ -18,7 +18,7 @@ const LISTED_MAX: usize = 20;
 /// The kinds of parts, under the names that the console's pipeline has for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum PartKind {
+pub(crate) enum PartKind {
     Source,
     Query,
     Sink,
@@ -28,7 +28,7 @@ pub enum PartKind {
 }
 
 impl PartKind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             PartKind::Source => "source",
             PartKind::Query => "query",
@@ -42,7 +42,7 @@ impl PartKind {
 
 /// The account of one task of a part.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TaskAccount {
+pub(crate) struct TaskAccount {
     pub part: PartKind,
     pub name: String,
     /// Empty for a part without tasks.
@@ -54,7 +54,7 @@ pub struct TaskAccount {
 
 impl TaskAccount {
     /// The account of a part without tasks.
-    pub fn whole(part: PartKind, name: String, records: RecordAccount) -> TaskAccount {
+    pub(crate) fn whole(part: PartKind, name: String, records: RecordAccount) -> TaskAccount {
         TaskAccount {
             part,
             name,
@@ -66,7 +66,7 @@ impl TaskAccount {
 }
 
 /// The accounts that the connectors and queries of this process know.
-pub fn of_services() -> Vec<TaskAccount> {
+pub(crate) fn of_services() -> Vec<TaskAccount> {
     #[allow(unused_mut, reason = "a build may have neither service")]
     let mut found = Vec::new();
     #[cfg(feature = "connect")]
@@ -95,14 +95,14 @@ pub fn of_services() -> Vec<TaskAccount> {
 }
 
 /// The sum of each part, by its kind and name.
-pub struct PartAccounts(BTreeMap<(PartKind, String), RecordAccount>);
+pub(crate) struct PartAccounts(BTreeMap<(PartKind, String), RecordAccount>);
 
 impl PartAccounts {
     /// Of several copies of a task's account, the latest counts.
     ///
     /// The group of a sink or a query is no part of its own. Its loss counts for that part, until the part has run and
     /// has counted the loss itself.
-    pub fn sum(tasks: &[TaskAccount], now_ms: i64) -> PartAccounts {
+    pub(crate) fn sum(tasks: &[TaskAccount], now_ms: i64) -> PartAccounts {
         let mut latest: BTreeMap<(PartKind, &str, &str), &RecordAccount> = BTreeMap::new();
         let mut readers = BTreeMap::new();
         for one in tasks {
@@ -133,12 +133,12 @@ impl PartAccounts {
     }
 
     /// Each part, as [`account_json`] shows it.
-    pub fn json(&self, now_ms: i64, may_read: &dyn Fn(&str) -> bool) -> Vec<Value> {
+    pub(crate) fn json(&self, now_ms: i64, may_read: &dyn Fn(&str) -> bool) -> Vec<Value> {
         let part = |((part, name), account): (&(PartKind, String), &RecordAccount)| json!({ "part": part, "name": name, "account": account_json(account, now_ms, may_read) });
         self.0.iter().map(part).collect()
     }
 
-    pub fn recent_losses(&self, now_ms: i64) -> impl Iterator<Item = Loss> {
+    pub(crate) fn recent_losses(&self, now_ms: i64) -> impl Iterator<Item = Loss> {
         self.0.iter().flat_map(move |((part, name), account)| {
             account.recent_losses(now_ms).map(move |records| Loss {
                 part: *part,
@@ -149,7 +149,7 @@ impl PartAccounts {
     }
 
     /// Adds a problem for each recent loss. A table's problems have their own words, so they only get their loss.
-    pub fn add_problems(&self, problems: &mut Vec<Value>, now_ms: i64) {
+    pub(crate) fn add_problems(&self, problems: &mut Vec<Value>, now_ms: i64) {
         let mut listed: BTreeMap<&str, Vec<Loss>> = BTreeMap::new();
         for loss in self.recent_losses(now_ms) {
             let name = loss.problem_name();
@@ -190,7 +190,7 @@ impl PartAccounts {
 }
 
 /// An account for a caller. It has the position of a record only if `may_read` accepts its topic.
-pub fn account_json(account: &RecordAccount, now_ms: i64, may_read: &dyn Fn(&str) -> bool) -> Value {
+pub(crate) fn account_json(account: &RecordAccount, now_ms: i64, may_read: &dyn Fn(&str) -> bool) -> Value {
     let entry = |records: &LeftOut| {
         let mut entry = json!(records);
         entry["is_recent"] = records.is_recent_loss(now_ms).into();
@@ -202,7 +202,7 @@ pub fn account_json(account: &RecordAccount, now_ms: i64, may_read: &dyn Fn(&str
 }
 
 /// Removes the position from a loss, unless `may_read` accepts its topic.
-pub fn hide_position(loss: &mut Value, may_read: &dyn Fn(&str) -> bool) {
+pub(crate) fn hide_position(loss: &mut Value, may_read: &dyn Fn(&str) -> bool) {
     if loss["latest"]["topic"]
         .as_str()
         .is_some_and(|topic| !may_read(topic))
@@ -213,7 +213,7 @@ pub fn hide_position(loss: &mut Value, may_read: &dyn Fn(&str) -> bool) {
 
 /// The records that a part has lost for one reason.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Loss {
+pub(crate) struct Loss {
     pub part: PartKind,
     pub name: String,
     #[serde(flatten)]
@@ -261,7 +261,7 @@ impl Loss {
 }
 
 /// Whether a problem is only a warning, as the user has asked to tolerate it.
-pub fn is_tolerated(problem_name: &str) -> bool {
+pub(crate) fn is_tolerated(problem_name: &str) -> bool {
     problem_name == SKIPPED
 }
 

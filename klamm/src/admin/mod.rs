@@ -4,15 +4,15 @@
 //! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) and `/health/cluster` (`health/cluster`) for
 //! people, `/health/accounts` (`accounts`) for what the parts did with their records, `/history` (`history`, `traffic`) for charts. No request changes anything. `viewer` decides which callers see names.
 
-pub mod accounts;
-pub mod health;
+pub(crate) mod accounts;
+pub(crate) mod health;
 mod keys;
 mod lag;
 mod metrics;
 mod queues;
 mod standby;
 #[cfg(feature = "tables")]
-pub mod tables;
+pub(crate) mod tables;
 mod viewer;
 
 use std::convert::Infallible;
@@ -35,7 +35,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use self::accounts::{PartAccounts, TaskAccount};
-pub use self::health::cluster::AdminPeers;
+pub(crate) use self::health::cluster::AdminPeers;
 use self::health::cluster::{HealthReport, NODE_PATH, PeerHealth};
 use self::health::node_signature::{NodeKeys, now_seconds};
 use self::health::readiness;
@@ -51,7 +51,7 @@ use self::viewer::Viewers;
 use crate::primary_hold::PrimaryHold;
 
 /// The setting with the listeners.
-pub const LISTENERS: &str = "klamm.admin.listeners";
+pub(crate) const LISTENERS: &str = "klamm.admin.listeners";
 
 /// The port of the JMX exporter, at which Strimzi's PodMonitor scrapes `/metrics`.
 const EXPORTER_PORT: &str = ":9404";
@@ -77,7 +77,7 @@ struct Sources {
 
 /// The admin port of this broker; `options` connect to all brokers of its cluster. Readiness is not reported before
 /// `ports_opened` is set.
-pub fn part(
+pub(crate) fn part(
     observer: Observer,
     rights: AccessChecker,
     parts: Arc<[ListWork]>,
@@ -176,7 +176,7 @@ async fn check_groups(sources: Sources, peers: PeerHealth) {
 }
 
 /// Adds `/metrics` to a part that runs without a broker, and so without an admin port.
-pub fn with_metrics(mut part: PlatformService) -> PlatformService {
+pub(crate) fn with_metrics(mut part: PlatformService) -> PlatformService {
     let work = Arc::clone(&part.work);
     let tell = get(move || {
         std::future::ready(text_response(metrics::text(
@@ -447,6 +447,6 @@ fn tell((figures, work): (BrokerMetrics, Vec<WorkStatus>)) -> (bool, Json<Value>
 }
 
 /// A node's role in messages for people. A broker that is also a controller is called a broker.
-pub fn role(is_broker: bool) -> &'static str {
+pub(crate) fn role(is_broker: bool) -> &'static str {
     if is_broker { "broker" } else { "controller" }
 }

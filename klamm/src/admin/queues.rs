@@ -69,7 +69,7 @@ const CHECKS: [QueueCheck; 4] = [
 
 /// Reports the queues that fail a check, are at a limit or are unknown. `report` takes the name, description and advice
 /// of a problem.
-pub fn report_problems(
+pub(crate) fn report_problems(
     snapshot: &MetricsSnapshot,
     report: &mut dyn FnMut(&'static str, String, &'static str),
 ) {
@@ -104,7 +104,7 @@ pub fn report_problems(
     }
 }
 
-pub fn write_metrics(snapshot: &MetricsSnapshot, out: &mut MetricWriter<'_>) -> fmt::Result {
+pub(crate) fn write_metrics(snapshot: &MetricsSnapshot, out: &mut MetricWriter<'_>) -> fmt::Result {
     let mut queues: Vec<&QueueMetrics> = snapshot.queues.iter().collect();
     // Queues with a problem sort first, so that the limit on series drops healthy ones.
     queues.sort_by_key(|queue| (is_healthy(&queue.status), &queue.group));

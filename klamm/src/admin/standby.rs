@@ -26,11 +26,11 @@ const LAG_SECONDS_MAX: f64 = 300.0;
 
 /// Reads the reports. Clones share what was read.
 #[derive(Clone, Default)]
-pub struct MirrorReports(Arc<Mutex<ProgressReader>>);
+pub(crate) struct MirrorReports(Arc<Mutex<ProgressReader>>);
 
 /// The state of a cluster's link and mirrors.
 #[derive(Clone, Debug, Default)]
-pub struct MirrorStatus {
+pub(crate) struct MirrorStatus {
     now_ms: i64,
     is_standby: bool,
     has_link: bool,
@@ -55,7 +55,7 @@ fn mirrored_clusters(image: &MetadataImage) -> BTreeSet<&str> {
 }
 
 /// The topics that mirror the cluster with this id.
-pub fn mirrors_of<'a>(image: &'a MetadataImage, cluster: &str) -> Vec<&'a str> {
+pub(crate) fn mirrors_of<'a>(image: &'a MetadataImage, cluster: &str) -> Vec<&'a str> {
     let topics = image
         .configured()
         .filter_map(|(resource, configs)| match resource {
@@ -70,7 +70,7 @@ pub fn mirrors_of<'a>(image: &'a MetadataImage, cluster: &str) -> Vec<&'a str> {
 
 impl MirrorReports {
     /// Without `with_names`, the status has no names of topics, groups and users.
-    pub async fn status(
+    pub(crate) async fn status(
         &self,
         image: &MetadataImage,
         brokers: &OtherBrokers,
@@ -139,7 +139,7 @@ impl MirrorStatus {
     }
 
     /// The metrics, each with its name and description.
-    pub fn gauges(&self) -> [(&'static str, &'static str, f64); 9] {
+    pub(crate) fn gauges(&self) -> [(&'static str, &'static str, f64); 9] {
         let sum = |of: fn(&MirrorProgress) -> i64| self.following().map(of).sum::<i64>() as f64;
         [
             (
@@ -191,7 +191,7 @@ impl MirrorStatus {
     }
 
     /// Reports each problem with its name, description and advice.
-    pub fn problems(&self, report: &mut dyn FnMut(&'static str, String, &'static str)) {
+    pub(crate) fn problems(&self, report: &mut dyn FnMut(&'static str, String, &'static str)) {
         let is_drill = self.link.as_ref().is_some_and(MirrorProgress::is_drill);
         for progress in self.following() {
             let (contact, lag) = (
@@ -268,7 +268,7 @@ impl MirrorStatus {
     }
 
     /// The link, for the console; null without one.
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let report = self.link.clone().unwrap_or_default();
         let follows = self.link.as_ref().filter(|link| link.follows());
         json!(self.has_link.then(|| json!({

@@ -24,7 +24,7 @@ type Gauge<'a> = &'a mut dyn FnMut(&str, &str, Vec<([(&str, &str); 1], i64)>) ->
 static TABLES: OnceLock<(Tables, CatalogPort)> = OnceLock::new();
 
 /// Registers the tables that the admin port reports.
-pub fn show(tables: Tables, catalog: CatalogPort) {
+pub(crate) fn show(tables: Tables, catalog: CatalogPort) {
     TABLES.get_or_init(|| (tables, catalog));
 }
 
@@ -39,13 +39,13 @@ fn written(with_names: bool) -> Vec<TableStatus> {
     own
 }
 
-pub fn accounts() -> impl Iterator<Item = TaskAccount> {
+pub(crate) fn accounts() -> impl Iterator<Item = TaskAccount> {
     let account = |table: TableStatus| TaskAccount::whole(PartKind::Table, table.name(), table.account);
     written(true).into_iter().map(account)
 }
 
 /// How many of those have no series.
-pub fn left_out(with_names: bool) -> usize {
+pub(crate) fn left_out(with_names: bool) -> usize {
     written(with_names).len().saturating_sub(SERIES_MAX)
 }
 
@@ -53,7 +53,7 @@ fn has_diverged(table: &TableStatus, now_ms: i64) -> bool {
     table.diverged_ms > 0 && now_ms - table.diverged_ms < DIVERGED_MS
 }
 
-pub fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Result {
+pub(crate) fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Result {
     let mut tables = written(with_names);
     // The limit on series drops the healthy tables with the least lag.
     tables.sort_by_cached_key(|table| {
@@ -105,7 +105,11 @@ pub fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Result {
     })
 }
 
-pub fn problems(with_names: bool, now_ms: i64, report: &mut dyn FnMut(&'static str, String, &'static str)) {
+pub(crate) fn problems(
+    with_names: bool,
+    now_ms: i64,
+    report: &mut dyn FnMut(&'static str, String, &'static str),
+) {
     let tables = written(with_names);
     let failing = tables
         .iter()
@@ -177,7 +181,7 @@ pub fn problems(with_names: bool, now_ms: i64, report: &mut dyn FnMut(&'static s
 }
 
 /// All tables of the cluster.
-pub fn json(with_names: bool, may_read: &dyn Fn(&str) -> bool) -> Value {
+pub(crate) fn json(with_names: bool, may_read: &dyn Fn(&str) -> bool) -> Value {
     let output = TABLES.get();
     let tables = output
         .filter(|_| with_names)

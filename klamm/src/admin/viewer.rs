@@ -19,33 +19,33 @@ use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
 /// Decides which callers see names, by the access rules; without an authorizer, every caller sees everything.
 #[derive(Clone)]
-pub struct Viewers {
+pub(crate) struct Viewers {
     rights: AccessChecker,
     has_warned: Arc<AtomicBool>,
 }
 
 impl Viewers {
-    pub fn new(rights: AccessChecker) -> Viewers {
+    pub(crate) fn new(rights: AccessChecker) -> Viewers {
         Viewers {
             rights,
             has_warned: Arc::default(),
         }
     }
 
-    pub fn sees_names(&self, head: &Parts) -> bool {
+    pub(crate) fn sees_names(&self, head: &Parts) -> bool {
         self.describes(head, (ResourceType::Cluster, CLUSTER))
     }
 
-    pub fn sees_group(&self, head: &Parts, group: &str) -> bool {
+    pub(crate) fn sees_group(&self, head: &Parts, group: &str) -> bool {
         self.sees_names(head) || self.describes(head, (ResourceType::Group, group))
     }
 
-    pub fn sees_topic(&self, head: &Parts, topic: &str) -> bool {
+    pub(crate) fn sees_topic(&self, head: &Parts, topic: &str) -> bool {
         self.sees_names(head) || self.describes(head, (ResourceType::Topic, topic))
     }
 
     /// Whether the caller may read a topic, and so may know the position of one of its records.
-    pub fn reads_topic(&self, head: &Parts, topic: &str) -> bool {
+    pub(crate) fn reads_topic(&self, head: &Parts, topic: &str) -> bool {
         let resource = (ResourceType::Topic, topic);
         if head.extensions.get::<User>().is_some() {
             return head.extensions.get::<MonitoringOnly>().is_none();
@@ -60,7 +60,7 @@ impl Viewers {
     }
 
     /// An alert about lag is silent without its series, so the log says why they are missing.
-    pub fn warn_once(&self) {
+    pub(crate) fn warn_once(&self) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 "a scrape from another machine gets no series of topics, groups and clients, as it has no right to \

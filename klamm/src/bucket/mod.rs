@@ -21,7 +21,7 @@ const WRITE_TIME: Duration = Duration::from_secs(60);
 const CALL_TIME: Duration = Duration::from_secs(20);
 
 /// The value of a setting, unless it is blank.
-pub fn setting<'a>(config: &'a BrokerConfig, name: &str) -> Option<&'a str> {
+pub(crate) fn setting<'a>(config: &'a BrokerConfig, name: &str) -> Option<&'a str> {
     config
         .values
         .find(name)
@@ -35,7 +35,7 @@ pub fn setting<'a>(config: &'a BrokerConfig, name: &str) -> Option<&'a str> {
 ///
 /// # Errors
 /// What is wrong with the settings.
-pub fn open(config: &BrokerConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
+pub(crate) fn open(config: &BrokerConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
     let Some(url) = setting(config, URL).filter(|_| config.cluster.is_broker) else {
         return Ok(None);
     };
@@ -48,7 +48,7 @@ pub fn open(config: &BrokerConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
 ///
 /// # Errors
 /// What is wrong with the address or the settings.
-pub fn at(config: &BrokerConfig, url: &str) -> Result<Arc<dyn Bucket>, String> {
+pub(crate) fn at(config: &BrokerConfig, url: &str) -> Result<Arc<dyn Bucket>, String> {
     match url.split_once("://") {
         Some(("file", path)) if path.starts_with('/') => directory(config, Path::new(path)),
         #[cfg(feature = "cloud")]
@@ -73,7 +73,7 @@ fn directory(config: &BrokerConfig, path: &Path) -> Result<Arc<dyn Bucket>, Stri
 }
 
 /// A directory as a bucket.
-pub fn in_directory(path: &Path) -> Arc<dyn Bucket> {
+pub(crate) fn in_directory(path: &Path) -> Arc<dyn Bucket> {
     let bucket = DirectoryBucket::new(Arc::new(RealFs), path.to_owned());
     Arc::new(TimeoutBucket::new(Arc::new(bucket), WRITE_TIME, CALL_TIME))
 }

@@ -27,7 +27,7 @@ struct RemoteBucket {
 }
 
 /// Opens a bucket. `scheme` is `s3`, `gs` or `az`, and `location` is the rest of the URL.
-pub fn open(config: &BrokerConfig, scheme: &str, location: &str) -> Result<Arc<dyn Bucket>, String> {
+pub(crate) fn open(config: &BrokerConfig, scheme: &str, location: &str) -> Result<Arc<dyn Bucket>, String> {
     // Errors below quote the bucket's name, and a query may be a signature.
     if location.contains(['?', '@']) {
         return Err(

@@ -14,7 +14,7 @@ use klamm_support::sync::lock;
 const OVERDUE_MAX: usize = 8;
 
 /// Runs each call on a thread of its own, since nothing interrupts a call of the file system.
-pub struct TimeoutBucket {
+pub(crate) struct TimeoutBucket {
     bucket: Arc<dyn Bucket>,
     write_time: Duration,
     call_time: Duration,
@@ -22,7 +22,7 @@ pub struct TimeoutBucket {
 }
 
 impl TimeoutBucket {
-    pub fn new(bucket: Arc<dyn Bucket>, write_time: Duration, call_time: Duration) -> TimeoutBucket {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>, write_time: Duration, call_time: Duration) -> TimeoutBucket {
         TimeoutBucket {
             bucket,
             write_time,

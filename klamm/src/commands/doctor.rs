@@ -26,7 +26,7 @@ use crate::settings::load::{Container, SettingsArgs, load};
 
 /// Arguments of `klamm doctor`.
 #[derive(Debug, clap::Args)]
-pub struct Doctor {
+pub(crate) struct Doctor {
     #[command(flatten)]
     settings: SettingsArgs,
     #[command(flatten)]
@@ -85,7 +85,7 @@ impl Findings {
 ///
 /// # Errors
 /// If there is any problem, after printing it.
-pub async fn run(arguments: Doctor) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
     let (mut findings, mut state) = (Findings::default(), Findings::default());
     let container = Container::from_environment();
     let who = match load(&arguments.settings, &container) {

@@ -26,7 +26,7 @@ use crate::settings::load::{Container, SettingsArgs, load};
 
 /// Arguments of `klamm take-over` and `klamm give-back`.
 #[derive(Debug, clap::Args)]
-pub struct Handover {
+pub(crate) struct Handover {
     /// The broker's server.properties, or its data directory if it has only one.
     #[arg(value_name = "DIR|FILE")]
     path: PathBuf,
@@ -177,7 +177,7 @@ fn check_config(values: &Values, resource: &ConfigResource, name: &str, value: &
 ///
 /// # Errors
 /// Why the directory cannot be taken over.
-pub fn take_over(arguments: &Handover) -> Result<(), String> {
+pub(crate) fn take_over(arguments: &Handover) -> Result<(), String> {
     let target = HandoverTarget::find(&arguments.path)?;
     let check = |resource: &ConfigResource, name: &str, value: &str| target.check(resource, name, value);
     let directories = &target.directories;
@@ -228,7 +228,7 @@ pub fn take_over(arguments: &Handover) -> Result<(), String> {
 ///
 /// # Errors
 /// Why the directory cannot be taken over.
-pub fn take_over_at_start(config: &BrokerConfig) -> Result<(), String> {
+pub(crate) fn take_over_at_start(config: &BrokerConfig) -> Result<(), String> {
     let is_kafkas = |dir: &PathBuf| log_dir::is_kafkas(&RealFs, dir).unwrap_or(false);
     if !config.log_dirs.iter().any(is_kafkas) {
         return Ok(());
@@ -264,7 +264,7 @@ pub fn take_over_at_start(config: &BrokerConfig) -> Result<(), String> {
 ///
 /// # Errors
 /// Why the directory cannot be given back.
-pub fn give_back(arguments: &Handover) -> Result<(), String> {
+pub(crate) fn give_back(arguments: &Handover) -> Result<(), String> {
     let target = HandoverTarget::find(&arguments.path)?;
     let check = |resource: &ConfigResource, name: &str, value: &str| target.check(resource, name, value);
     let (directories, path) = (&target.directories, arguments.path.display());

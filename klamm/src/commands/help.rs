@@ -96,7 +96,7 @@ const BROKER_TEXT: &str = "Without a command, klamm is the broker. It listens on
     variables (as in Kafka's container image: KAFKA_LOG_DIRS is log.dirs), --override.";
 
 /// Gives `klamm` its help.
-pub fn with_grouped_commands(klamm: Command) -> Command {
+pub(crate) fn with_grouped_commands(klamm: Command) -> Command {
     let header = *klamm.get_styles().get_header();
     let width = EXAMPLES
         .iter()
@@ -118,7 +118,7 @@ pub fn with_grouped_commands(klamm: Command) -> Command {
 }
 
 /// Gives `klamm` the description for its manual page, which uses no template. Each example is a paragraph there.
-pub fn for_manual_page(klamm: Command) -> Command {
+pub(crate) fn for_manual_page(klamm: Command) -> Command {
     let examples = EXAMPLES
         .iter()
         .map(|Example { line, purpose }| format!("\n\nTo {purpose}: {line}"));

@@ -9,7 +9,7 @@ use crate::process::logging::{LogFormat, start_logging};
 
 /// Arguments of the operator.
 #[derive(Debug, clap::Args)]
-pub struct Operator {
+pub(crate) struct Operator {
     /// The broker image. Changing it starts a rolling restart.
     #[arg(long, value_name = "IMAGE", env = "KLAMM_IMAGE", default_value = concat!("klamm:", env!("CARGO_PKG_VERSION")))]
     image: String,
@@ -35,7 +35,7 @@ pub struct Operator {
 ///
 /// # Errors
 /// The reason why it cannot start.
-pub async fn run(arguments: Operator) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Operator) -> Result<(), Failure> {
     drop(start_logging(arguments.log_format).map_err(Failure::Message)?);
     let mut signals = StopSignals::listen()?;
     if let Some(file) = &arguments.only_await {

@@ -7,14 +7,14 @@ use klamm_broker::config::setting::{Setting, Support, UpdateMode};
 use klamm_broker::config::table;
 
 /// Prints a script that completes command lines.
-pub fn completions(shell: clap_complete::Shell, command: &mut clap::Command) -> Result<(), String> {
+pub(crate) fn completions(shell: clap_complete::Shell, command: &mut clap::Command) -> Result<(), String> {
     let mut script = Vec::new();
     clap_complete::generate(shell, command, "klamm", &mut script);
     ended(io::stdout().lock().write_all(&script))
 }
 
 /// Writes `klamm.1`, and a page for each command.
-pub fn man_pages(command: clap::Command, directory: &Path) -> Result<(), String> {
+pub(crate) fn man_pages(command: clap::Command, directory: &Path) -> Result<(), String> {
     let written =
         std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
     written.map_err(|error| format!("cannot write to {}: {error}", directory.display()))
@@ -24,7 +24,7 @@ pub fn man_pages(command: clap::Command, directory: &Path) -> Result<(), String>
 ///
 /// # Errors
 /// If there is none, or standard output fails.
-pub fn settings(part: &str, topic: bool) -> Result<(), String> {
+pub(crate) fn settings(part: &str, topic: bool) -> Result<(), String> {
     let mut out = io::stdout().lock();
     let sections = if topic {
         &[("Topics", table::TOPIC)]

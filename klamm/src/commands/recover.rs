@@ -16,7 +16,7 @@ use klamm_support::clock::unix_ms;
 
 /// Recover the metadata quorum from one stopped voter, after a majority of the voters is permanently lost
 #[derive(Debug, Args)]
-pub struct Recover {
+pub(crate) struct Recover {
     /// The surviving voter's metadata log directory.
     directory: PathBuf,
 
@@ -31,13 +31,13 @@ pub struct Recover {
 
 impl Recover {
     /// Adds the command to `klamm cluster`. Its other commands are in a crate that knows no data directory.
-    pub fn add_to(klamm: Command) -> Command {
+    pub(crate) fn add_to(klamm: Command) -> Command {
         let recover = Recover::augment_args(Command::new("recover"));
         klamm.mut_subcommand("cluster", |cluster| cluster.subcommand(recover))
     }
 
     /// The arguments, if the command line is this command.
-    pub fn of(klamm: &ArgMatches) -> Option<Recover> {
+    pub(crate) fn of(klamm: &ArgMatches) -> Option<Recover> {
         let own = klamm
             .subcommand_matches("cluster")?
             .subcommand_matches("recover")?;
@@ -48,7 +48,7 @@ impl Recover {
     ///
     /// # Errors
     /// Why the directory cannot be recovered.
-    pub fn run(&self) -> Result<(), String> {
+    pub(crate) fn run(&self) -> Result<(), String> {
         let (dir, output) = (&self.directory, self.directory.display());
         let meta = log_dir::read_meta(&RealFs, dir).map_err(|error| format!("{output}: {error}"))?;
         let id = meta.and_then(|meta| meta.get("directory.id")?.parse::<Uuid>().ok());

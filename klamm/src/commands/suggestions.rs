@@ -12,7 +12,7 @@ use crate::{Cli, parts};
 const STARTS: &[&str] = &["start", "serve", "server", "run", "broker"];
 
 /// Ends the process with the message for a command line that clap refuses.
-pub fn refuse(error: &clap::Error) -> ! {
+pub(crate) fn refuse(error: &clap::Error) -> ! {
     let arguments = arguments(std::env::args_os());
     if !error.use_stderr() {
         error.exit()
@@ -31,14 +31,14 @@ pub fn refuse(error: &clap::Error) -> ! {
 }
 
 /// The message for a command that this binary was built without, also after `help`. A file with such a name has settings.
-pub fn missing_part() -> Option<String> {
+pub(crate) fn missing_part() -> Option<String> {
     let arguments = arguments(std::env::args_os());
     let command = arguments.iter().find(|word| *word != "help")?;
     parts::missing_command(command).filter(|_| !Path::new(command).is_file())
 }
 
 /// The message for a settings file that does not exist and has the name of a command rather than of a file.
-pub fn missing_file(file: &Path) -> Option<String> {
+pub(crate) fn missing_file(file: &Path) -> Option<String> {
     let word = file.to_str().filter(|word| !word.contains(['.', '/']))?;
     if file.exists() {
         return None;

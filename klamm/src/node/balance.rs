@@ -11,7 +11,7 @@ use klamm_client::{Admin, Cluster, Options};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Balances the cluster periodically, while that is enabled and this broker has the lowest id of the active ones.
-pub async fn keep(observer: Observer, options: Options) {
+pub(crate) async fn keep(observer: Observer, options: Options) {
     let interval = || {
         let (config, is_first) = observer.standing();
         config

@@ -14,7 +14,7 @@ const INITIAL_CONTROLLERS: &str = "KAFKA_INITIAL_CONTROLLERS";
 ///
 /// # Errors
 /// The setting that names another controller, and what to do.
-pub fn check(config: &BrokerConfig) -> Result<(), String> {
+pub(crate) fn check(config: &BrokerConfig) -> Result<(), String> {
     let Some(named) = config
         .cluster
         .is_alone()

@@ -1,8 +1,8 @@
 //! `klamm` without a subcommand: runs the broker, from reading its settings to its end.
 
-pub mod balance;
-pub mod formation;
-pub mod summary;
+pub(crate) mod balance;
+pub(crate) mod formation;
+pub(crate) mod summary;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -36,7 +36,7 @@ const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Arguments of `klamm` without a command.
 #[derive(Debug, clap::Args)]
-pub struct BrokerArgs {
+pub(crate) struct BrokerArgs {
     #[command(flatten)]
     pub settings: SettingsArgs,
 
@@ -58,7 +58,7 @@ enum ExitReason {
 ///
 /// # Errors
 /// Why it cannot start, one sentence per line.
-pub fn run(arguments: &BrokerArgs) -> Result<(), String> {
+pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), String> {
     match run_once(arguments)? {
         ExitReason::Stopped => Ok(()),
         ExitReason::Restart => Err(format!(
@@ -240,7 +240,7 @@ async fn serve(
 }
 
 /// A random seed for ids and timeouts. The operating system seeds the standard library's hasher.
-pub fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::hash::RandomState::new().build_hasher().finish()
 }

@@ -12,7 +12,7 @@ use crate::admin;
 use crate::parts::PortStatus;
 
 /// Logs the summary. `bound` has the address of each listener, by its name.
-pub fn log(config: &BrokerConfig, bound: &[(String, SocketAddr)], admin_port: &PortStatus) {
+pub(crate) fn log(config: &BrokerConfig, bound: &[(String, SocketAddr)], admin_port: &PortStatus) {
     for listener in &config.listeners {
         if let Some((_, address)) = bound.iter().find(|(name, _)| *name == listener.name) {
             tracing::info!("clients connect to: {}", bootstrap_address(listener, *address));

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// Opens a pipe to the broker in this process, and sockets to all others, with TLS if necessary.
 #[derive(Debug)]
-pub struct InProcessDialer {
+pub(crate) struct InProcessDialer {
     pipe: Pipe,
     address: String,
     /// The broker's own pipe, if connections to other brokers log in as this broker and act for the user of `pipe`.
@@ -19,7 +19,7 @@ pub struct InProcessDialer {
 
 impl InProcessDialer {
     /// Uses this pipe to the broker.
-    pub fn new(pipe: Pipe) -> InProcessDialer {
+    pub(crate) fn new(pipe: Pipe) -> InProcessDialer {
         let address = pipe.address();
         InProcessDialer {
             pipe,
@@ -29,7 +29,7 @@ impl InProcessDialer {
     }
 
     /// Acts as the user of this pipe at all brokers, without that user's credentials.
-    pub fn for_user(pipe: Pipe, sponsor: Pipe) -> InProcessDialer {
+    pub(crate) fn for_user(pipe: Pipe, sponsor: Pipe) -> InProcessDialer {
         InProcessDialer {
             sponsor: Some(sponsor),
             ..InProcessDialer::new(pipe)

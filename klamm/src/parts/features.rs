@@ -92,7 +92,7 @@ fn missing() -> impl Iterator<Item = &'static Feature> {
 }
 
 /// The error for a command of a part that this binary lacks.
-pub fn missing_command(command: &str) -> Option<String> {
+pub(crate) fn missing_command(command: &str) -> Option<String> {
     missing().find_map(|feature| feature.refusal_of(command))
 }
 

@@ -19,7 +19,7 @@ mod schemas;
 )]
 mod standalone;
 #[cfg(feature = "proxy")]
-pub mod standalone_proxy;
+pub(crate) mod standalone_proxy;
 mod standby;
 #[cfg(feature = "tables")]
 mod tables;
@@ -28,22 +28,22 @@ mod users;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use features::missing_command;
+pub(crate) use features::missing_command;
 use klamm_broker::config::{BrokerConfig, SecurityProtocol};
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
 use klamm_http::{BrokerAuth, Limits, PlatformService, SessionAuth, Settings, Tls, parse_listeners};
 use klamm_protocol::Str;
 use klamm_protocol::standby::CLIENT_ID;
-pub use part_server::PortStatus;
+pub(crate) use part_server::PortStatus;
 #[cfg(feature = "proxy")]
-pub use proxy::is_port_withheld;
+pub(crate) use proxy::is_port_withheld;
 #[cfg(any(feature = "registry", feature = "connect"))]
-pub use standalone::StandaloneArgs;
+pub(crate) use standalone::StandaloneArgs;
 #[cfg(feature = "sql")]
-pub use standalone::StatefulArgs;
+pub(crate) use standalone::StatefulArgs;
 #[cfg(any(feature = "registry", feature = "sql", feature = "connect"))]
-pub use standalone::run as run_standalone;
+pub(crate) use standalone::run as run_standalone;
 use tokio::sync::SetOnce;
 
 use self::part_server::{PartConfig, PartServer};
@@ -57,7 +57,7 @@ use crate::primary_hold::PrimaryHold;
 type BrokerUsers = Option<Arc<dyn BrokerAuth>>;
 
 /// A part that this binary includes.
-pub struct PartDefinition {
+pub(crate) struct PartDefinition {
     /// The client id of its connections.
     client_id: &'static str,
     /// The setting with its listeners.
@@ -68,7 +68,7 @@ pub struct PartDefinition {
 
 /// The schema registry.
 #[cfg(feature = "registry")]
-pub const REGISTRY: PartDefinition = PartDefinition {
+pub(crate) const REGISTRY: PartDefinition = PartDefinition {
     client_id: "klamm-registry",
     listeners: "klamm.registry.listeners",
     part: |_, options, _| klamm_registry::part(options),
@@ -76,18 +76,18 @@ pub const REGISTRY: PartDefinition = PartDefinition {
 
 /// Streaming SQL.
 #[cfg(feature = "sql")]
-pub const SQL: PartDefinition = PartDefinition {
+pub(crate) const SQL: PartDefinition = PartDefinition {
     client_id: "klamm-sql",
     listeners: "klamm.sql.listeners",
-    part: klamm_sql::part_for,
+    part: klamm_sql::part,
 };
 
 /// Connect.
 #[cfg(feature = "connect")]
-pub const CONNECT: PartDefinition = PartDefinition {
+pub(crate) const CONNECT: PartDefinition = PartDefinition {
     client_id: "klamm-connect",
     listeners: "klamm.connect.listeners",
-    part: |brokers, options, _| klamm_connect::part_for(brokers, options),
+    part: |brokers, options, _| klamm_connect::part(brokers, options),
 };
 
 /// All parts.
@@ -101,7 +101,7 @@ const PART_DEFINITIONS: &[PartDefinition] = &[
 ];
 
 /// The parts to start, with their listeners.
-pub struct PartsPlan {
+pub(crate) struct PartsPlan {
     admin: Settings,
     admin_peers: admin::AdminPeers,
     bypasses: Vec<AclBypass>,
@@ -129,7 +129,7 @@ pub struct PartsPlan {
 ///
 /// # Errors
 /// An invalid setting.
-pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPlan, String> {
+pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPlan, String> {
     let values = &config.values;
     for warning in features::missing_settings(values) {
         tracing::warn!("{warning}");
@@ -221,7 +221,7 @@ fn requires_login(config: &BrokerConfig) -> bool {
 }
 
 /// The HTTP servers of a running broker: its admin port, and the parts.
-pub struct Parts {
+pub(crate) struct Parts {
     servers: Vec<PartServer>,
     /// The admin port, which also has the console.
     pub admin_port: PortStatus,
@@ -245,7 +245,7 @@ impl PartsPlan {
 
     /// Limits the connections of all parts by the available descriptors: `share` gets the wanted number, and returns
     /// the allowed one. Each part has its own limit, so none can use up those of another.
-    pub fn share_connections(&mut self, share: impl FnOnce(usize) -> usize) {
+    pub(crate) fn share_connections(&mut self, share: impl FnOnce(usize) -> usize) {
         let servers = self.servers().count();
         let all = share(servers * self.connections);
         self.connections = (all / servers.max(1)).max(1);
@@ -258,7 +258,7 @@ impl PartsPlan {
     }
 
     /// Opens the listeners. If one fails, that is logged, and the others and the broker continue.
-    pub async fn start(self, server: &Server) -> Parts {
+    pub(crate) async fn start(self, server: &Server) -> Parts {
         if self.has_unused_keystore() {
             tracing::warn!(
                 "klamm.http.keystore.location is set, but no HTTP port uses TLS: its listener has to say https, \
@@ -337,7 +337,7 @@ impl PartsPlan {
                 ConsoleSessions::new(self.sessions, sign_on, users, options)
             });
             let policy = AccessPolicy { brokers, writers };
-            let router = klamm_console::router_with_sessions(sessions.clone(), policy, access, admin.router);
+            let router = klamm_console::router(sessions.clone(), policy, access, admin.router);
             let sessions = sessions.map(|sessions| Arc::new(sessions) as Arc<dyn SessionAuth>);
             (PlatformService { router, ..admin }, sessions)
         };
@@ -451,7 +451,7 @@ fn console_access(
 }
 
 /// The client options with which a part connects to the cluster through a pipe.
-pub fn client_options(pipe: &Pipe, client_id: &'static str) -> Options {
+pub(crate) fn client_options(pipe: &Pipe, client_id: &'static str) -> Options {
     Options {
         bootstrap: pipe.address(),
         client_id: Str::from_static(client_id),
@@ -462,7 +462,7 @@ pub fn client_options(pipe: &Pipe, client_id: &'static str) -> Options {
 
 impl Parts {
     /// Ends the parts cleanly. Call it before the broker stops.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.link.stop().await;
         if let Some(warner) = self.warner {
             warner.abort();

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 30;
 
 /// A name that all nodes of a cluster derive before they know the cluster id; `None` for a node that shares no ports.
-pub fn cluster_name(cluster: &ClusterConfig, is_console_open: bool) -> Option<String> {
+pub(crate) fn cluster_name(cluster: &ClusterConfig, is_console_open: bool) -> Option<String> {
     let voters = cluster.voters.iter();
     let mut voters = Vec::from_iter(voters.map(|voter| format!("{}:{}", voter.host, voter.port)));
     voters.sort_unstable();
@@ -47,7 +47,7 @@ fn claim_name(cluster: &str, settings: &Settings, has_brokers_users: bool) -> St
 }
 
 /// A part, and the settings of its HTTP listeners.
-pub struct PartConfig {
+pub(crate) struct PartConfig {
     pub brokers: Option<Arc<dyn BrokerAuth>>,
     pub settings: Settings,
     pub part: PlatformService,
@@ -61,7 +61,7 @@ pub struct PartConfig {
 
 /// Whether a part's ports are open.
 #[derive(Clone, Debug)]
-pub enum PortStatus {
+pub(crate) enum PortStatus {
     /// The listeners have their real ports, also where the setting says 0.
     Open(Vec<Listener>),
     /// Another node of the cluster has the claim.
@@ -74,7 +74,7 @@ pub enum PortStatus {
 
 /// The HTTP server of a part. It has its ports, waits for them, or has none. The part's queries and connectors run in
 /// all three cases.
-pub struct PartServer {
+pub(crate) struct PartServer {
     /// The status at the start of the node.
     pub first_status: PortStatus,
     served: JoinHandle<Option<BoundServer>>,
@@ -87,7 +87,7 @@ type BoundServer = (HttpServer, Option<UnixListener>);
 
 impl PartServer {
     /// Opens the ports now, or once the node of `cluster` that has them has ended. A failure is logged.
-    pub async fn open(mut requested: PartConfig, cluster: Option<&str>) -> PartServer {
+    pub(crate) async fn open(mut requested: PartConfig, cluster: Option<&str>) -> PartServer {
         let close = std::mem::replace(&mut requested.part.close, Box::new(|| ()));
         let stop = std::mem::replace(&mut requested.part.stop, Box::pin(std::future::ready(())));
         let listeners = &requested.settings.listeners;
@@ -135,7 +135,7 @@ impl PartServer {
     }
 
     /// Releases the ports for the next node, and stops the part cleanly.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.served.abort();
         let served = self.served.await.ok().flatten();
         (self.close)();

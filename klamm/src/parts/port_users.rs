@@ -13,7 +13,7 @@ const METRICS_USERS: &str = "klamm.metrics.users";
 const ACLS: &str = "klamm.http.acls";
 
 /// The users of a node's settings; `None` for a port that has none.
-pub struct PortUsers {
+pub(crate) struct PortUsers {
     pub of_parts: Option<Users>,
     pub of_admin_port: Option<Users>,
     /// The settings whose users have more rights than the ACLs give them.
@@ -23,7 +23,7 @@ pub struct PortUsers {
 impl PortUsers {
     /// # Errors
     /// An invalid setting.
-    pub fn read(config: &BrokerConfig) -> Result<PortUsers, String> {
+    pub(crate) fn read(config: &BrokerConfig) -> Result<PortUsers, String> {
         let set = |name| {
             config
                 .values
@@ -109,7 +109,7 @@ impl ProgramLogin {
 }
 
 /// Lets the programs log in that need a broker's port. `port` is the setting with its listeners.
-pub fn admit_programs(settings: Settings, port: &str) -> Settings {
+pub(crate) fn admit_programs(settings: Settings, port: &str) -> Settings {
     match port {
         admin::LISTENERS => admit_prometheus(OPERATOR.admit(settings, Users::with_service_monitor)),
         "klamm.connect.listeners" => OPERATOR.admit(settings, Users::with_service_user),
@@ -118,6 +118,6 @@ pub fn admit_programs(settings: Settings, port: &str) -> Settings {
 }
 
 /// Lets Prometheus log in at a port with metrics.
-pub fn admit_prometheus(settings: Settings) -> Settings {
+pub(crate) fn admit_prometheus(settings: Settings) -> Settings {
     PROMETHEUS.admit(settings, Users::with_service_monitor)
 }

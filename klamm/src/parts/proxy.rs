@@ -14,12 +14,12 @@ use klamm_storage::log_dir::META_FILE;
 
 use super::{BrokerUsers, client_options};
 
-pub const CLIENT_ID: &str = "klamm-proxy";
-pub const LISTENERS: &str = "klamm.proxy.listeners";
+pub(crate) const CLIENT_ID: &str = "klamm-proxy";
+pub(crate) const LISTENERS: &str = "klamm.proxy.listeners";
 const STRIMZI_LISTENERS: &str = "klamm.proxy.strimzi.listeners";
 
 /// The proxies of a broker.
-pub struct ProxyPlan {
+pub(crate) struct ProxyPlan {
     /// Each with the name of its setting.
     pub listeners: Vec<(Settings, &'static str)>,
     pub origins: Vec<String>,
@@ -41,12 +41,12 @@ fn is_recent(config: &BrokerConfig) -> bool {
 
 /// Whether a setting's default port stays closed. With log directories from before the proxy, the user may run
 /// Confluent's proxy on that port.
-pub fn is_port_withheld(config: &BrokerConfig, setting: &'static str) -> bool {
+pub(crate) fn is_port_withheld(config: &BrokerConfig, setting: &'static str) -> bool {
     setting == LISTENERS && config.values.set(setting).is_none() && !is_recent(config)
 }
 
 /// Reads the settings. Call it before the broker opens its directories.
-pub fn plan(
+pub(crate) fn plan(
     config: &BrokerConfig,
     settings: impl Fn(&'static str) -> Result<Settings, String>,
 ) -> Result<ProxyPlan, String> {
@@ -100,7 +100,7 @@ pub fn plan(
 
 impl ProxyPlan {
     /// The proxies, for the users of `brokers` if the broker has any.
-    pub fn start(
+    pub(crate) fn start(
         &self,
         server: &Server,
         brokers: &BrokerUsers,
@@ -151,7 +151,7 @@ impl ProxyPlan {
             };
             (
                 settings.clone(),
-                klamm_proxy::part_with(config, self.protobuf_json, self.truststore.clone()),
+                klamm_proxy::part(config, self.protobuf_json, self.truststore.clone()),
                 *name,
             )
         };

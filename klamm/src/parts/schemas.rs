@@ -8,7 +8,7 @@ use klamm_broker::server::{SchemaCheck, SchemaName, SchemaRegistry, SchemaUse};
 use klamm_registry::{RegistryError, SchemaKey, SchemaValidator};
 
 /// Applies the access rules of a subject's topic to the subject.
-pub struct TopicRights(pub klamm_broker::server::AccessChecker);
+pub(crate) struct TopicRights(pub klamm_broker::server::AccessChecker);
 
 impl klamm_registry::SubjectAuthorizer for TopicRights {
     fn allow(
@@ -24,7 +24,7 @@ impl klamm_registry::SubjectAuthorizer for TopicRights {
 }
 
 /// The schemas that the registry knows.
-pub struct RegisteredSchemas(pub SchemaValidator);
+pub(crate) struct RegisteredSchemas(pub SchemaValidator);
 
 impl SchemaRegistry for RegisteredSchemas {
     fn validate(&self, uses: Vec<SchemaUse>) -> SchemaCheck<'_> {

@@ -16,7 +16,7 @@ use crate::process::logging::{LogFormat, start_logging};
 
 /// Arguments of a part that runs alone.
 #[derive(Debug, clap::Args)]
-pub struct StandaloneArgs {
+pub(crate) struct StandaloneArgs {
     #[command(flatten)]
     connection: ClusterArgs,
 
@@ -67,7 +67,7 @@ pub struct StandaloneArgs {
 /// Arguments of a part that runs alone and has state on the disk.
 #[cfg(feature = "sql")]
 #[derive(Debug, clap::Args)]
-pub struct StatefulArgs {
+pub(crate) struct StatefulArgs {
     #[command(flatten)]
     standalone: StandaloneArgs,
 
@@ -122,7 +122,7 @@ fn is_set(flag: &str, variable: &str) -> bool {
 ///
 /// # Errors
 /// Why it cannot start.
-pub async fn run(definition: &PartDefinition, arguments: StandaloneArgs) -> Result<(), Failure> {
+pub(crate) async fn run(definition: &PartDefinition, arguments: StandaloneArgs) -> Result<(), Failure> {
     let part = definition.part;
     let standalone = StandalonePart {
         client_id: definition.client_id,

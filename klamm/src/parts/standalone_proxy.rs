@@ -16,7 +16,7 @@ use super::standalone::{self, StandaloneArgs};
 
 /// Arguments of `klamm proxy`.
 #[derive(Debug, clap::Args)]
-pub struct ProxyArgs {
+pub(crate) struct ProxyArgs {
     #[command(flatten)]
     standalone: StandaloneArgs,
 
@@ -65,7 +65,7 @@ fn consumer_default(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// Why it cannot start.
-pub async fn run(arguments: ProxyArgs) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: ProxyArgs) -> Result<(), Failure> {
     let peers = parse_listeners(arguments.peers.as_deref().unwrap_or_default());
     let listed = peers.map_err(|problem| Failure::Message(format!("--peers: {problem}")))?;
     let (dialect, default_listeners) = match arguments.strimzi {
@@ -96,7 +96,7 @@ pub async fn run(arguments: ProxyArgs) -> Result<(), Failure> {
             instance_timeout: Duration::from_millis(arguments.instance_timeout_ms.into()),
             consumer_defaults: arguments.consumer,
         };
-        klamm_proxy::part_with(config, protobuf_json, None)
+        klamm_proxy::part(config, protobuf_json, None)
     };
     let standalone = standalone::StandalonePart {
         client_id: CLIENT_ID,

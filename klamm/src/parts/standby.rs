@@ -46,7 +46,7 @@ async fn changed<T: PartialEq>(observer: &Observer, known: &T, read: impl Fn(&Ob
 }
 
 /// A task that ends cleanly when it is told to.
-pub struct StoppableTask(oneshot::Sender<()>, JoinHandle<()>);
+pub(crate) struct StoppableTask(oneshot::Sender<()>, JoinHandle<()>);
 
 impl StoppableTask {
     fn spawn<F: Future<Output = ()> + Send + 'static>(
@@ -56,7 +56,7 @@ impl StoppableTask {
         StoppableTask(stop, tokio::spawn(run(stopped)))
     }
 
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         drop(self.0);
         drop(self.1.await);
     }
@@ -94,7 +94,7 @@ async fn respond_to_probes(observer: Observer, options: Options) -> Infallible {
 }
 
 /// Runs the cluster's link whenever this broker has the lowest id. Calls `on_new_role` after each change of the role.
-pub fn keep_link(
+pub(crate) fn keep_link(
     observer: Observer,
     options: Options,
     on_new_role: impl Fn() + Send + 'static,
@@ -144,7 +144,7 @@ struct PartRole {
 
 /// Reads the [`PartRole`]. Only a part that writes outside the cluster has a hold.
 #[derive(Clone)]
-pub struct RoleSource {
+pub(crate) struct RoleSource {
     pub observer: Observer,
     pub hold: Option<PrimaryHold>,
 }
@@ -200,7 +200,7 @@ fn close(shared: &SharedInstance) {
 
 /// Wraps a part, so that it runs only while the cluster is no standby, and no hold applies. After a failover it starts anew, as its
 /// topics may have been truncated. For the same reason, its files in `state_dir` are removed then.
-pub fn paused_in_standby(
+pub(crate) fn paused_in_standby(
     mut source: RoleSource,
     state_dir: Option<std::path::PathBuf>,
     start: impl Fn() -> PlatformService + Send + 'static,

@@ -44,7 +44,7 @@ const OTHER_LISTENERS: [&str; 6] = [
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The settings of tables.
-pub struct TablesPlan {
+pub(crate) struct TablesPlan {
     /// Those of the catalog's port.
     settings: Settings,
     store: Result<(Arc<dyn Store>, String), String>,
@@ -57,7 +57,7 @@ pub struct TablesPlan {
 }
 
 /// `None` on a node that is only a controller.
-pub fn plan(
+pub(crate) fn plan(
     config: &BrokerConfig,
     settings: impl Fn(&'static str) -> Result<Settings, String>,
 ) -> Result<Option<TablesPlan>, String> {
@@ -100,14 +100,15 @@ pub fn plan(
             "a cluster needs a store that all brokers reach: set {URL}"
         )),
     };
-    let mut schema_policy = SchemaPolicy::default();
-    schema_policy.has_acls = config.security.authorizer.is_some();
     let shared = text("shared.subjects").unwrap_or_default();
     let shared = shared
         .split(',')
         .map(str::trim)
         .filter(|subject| !subject.is_empty());
-    schema_policy.shared_subjects = shared.map(str::to_owned).collect();
+    let schema_policy = SchemaPolicy {
+        has_acls: config.security.authorizer.is_some(),
+        shared_subjects: shared.map(str::to_owned).collect(),
+    };
     Ok(Some(TablesPlan {
         schema_policy,
         settings,
@@ -250,7 +251,7 @@ impl Store for BucketStore {
 }
 
 /// The tables of a running broker.
-pub struct RunningTables {
+pub(crate) struct RunningTables {
     tables: Tables,
     follower: JoinHandle<()>,
     stop: oneshot::Sender<()>,
@@ -258,7 +259,7 @@ pub struct RunningTables {
 }
 
 /// The users and the connection limit of the catalog's port.
-pub struct CatalogAccess {
+pub(crate) struct CatalogAccess {
     pub brokers: super::BrokerUsers,
     pub connections: usize,
     /// See [`part_server::cluster_name`].
@@ -266,7 +267,7 @@ pub struct CatalogAccess {
 }
 
 impl TablesPlan {
-    pub fn start(
+    pub(crate) fn start(
         self,
         server: &Server,
         cluster: Options,
@@ -308,7 +309,7 @@ impl TablesPlan {
 }
 
 impl RunningTables {
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.follower.abort();
         drop((self.follower.await, self.stop));
         self.tables.stop();

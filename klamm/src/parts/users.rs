@@ -17,7 +17,7 @@ use super::dialer::InProcessDialer;
 /// How many passwords are checked at once. Each takes a thread for some milliseconds, also a wrong one.
 const CHECKS_MAX: usize = 2;
 
-pub struct Users {
+pub(crate) struct Users {
     logins: Logins,
     rights: AccessChecker,
     pipe: Pipe,
@@ -26,7 +26,7 @@ pub struct Users {
 }
 
 impl Users {
-    pub fn of(server: &Server) -> Users {
+    pub(crate) fn of(server: &Server) -> Users {
         Users {
             logins: server.logins(),
             rights: server.rights(),

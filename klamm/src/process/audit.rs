@@ -41,7 +41,7 @@ static RECORDS: Mutex<Option<mpsc::Sender<Vec<u8>>>> = Mutex::new(None);
 static NOT_SENT: AtomicU64 = AtomicU64::new(0);
 
 /// The audit log. Dropping it writes all waiting lines.
-pub struct AuditLog {
+pub(crate) struct AuditLog {
     thread: Option<JoinHandle<()>>,
 }
 
@@ -51,7 +51,7 @@ impl AuditLog {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn open(path: &Path, bytes_max: u64) -> io::Result<AuditLog> {
+    pub(crate) fn open(path: &Path, bytes_max: u64) -> io::Result<AuditLog> {
         let pages = RotatingFile::open(path, bytes_max)?;
         let (sender, lines) = sync_channel(WAITING_MAX);
         let thread = std::thread::Builder::new()
@@ -91,18 +91,18 @@ fn write_all(mut pages: RotatingFile, lines: &Receiver<Vec<u8>>) {
 }
 
 /// The task that writes the topic.
-pub struct AuditTopic(tokio::task::JoinHandle<()>);
+pub(crate) struct AuditTopic(tokio::task::JoinHandle<()>);
 
 impl AuditTopic {
     /// Writes to this topic from now on. `options` connect to the cluster.
-    pub fn start(topic: Str, options: Options) -> AuditTopic {
+    pub(crate) fn start(topic: Str, options: Options) -> AuditTopic {
         let (sender, lines) = mpsc::channel(WAITING_MAX);
         *lock(&RECORDS) = Some(sender);
         AuditTopic(tokio::spawn(send_all(topic, options, lines)))
     }
 
     /// Writes the waiting lines, if that does not take long. Call it before the broker stops.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         lock(&RECORDS).take();
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.0).await;
     }
@@ -205,14 +205,14 @@ impl RotatingFile {
 }
 
 /// Whether there is an audit log.
-pub fn is_open() -> bool {
+pub(crate) fn is_open() -> bool {
     let has_file = || lock(&LINES).is_some();
     let has_topic = || lock(&RECORDS).is_some();
     has_file() || has_topic()
 }
 
 /// Sends lines to the audit log's file and topic.
-pub struct Lines;
+pub(crate) struct Lines;
 
 impl<'a> MakeWriter<'a> for Lines {
     type Writer = Lines;

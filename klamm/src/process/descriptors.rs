@@ -7,7 +7,7 @@ const LIMIT_WITHOUT_MAXIMUM: u64 = 10_240;
 
 /// Raises the limit of open files, as connections, segments and indexes each need a descriptor, and the shell's
 /// default is too low. Returns the new limit; `None` if there is none.
-pub fn raise_limit() -> Option<u64> {
+pub(crate) fn raise_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit

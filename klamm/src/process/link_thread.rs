@@ -3,14 +3,14 @@
 use tokio::sync::oneshot;
 
 /// Dropping it stops the work.
-pub struct LinkThread {
+pub(crate) struct LinkThread {
     stop: oneshot::Sender<()>,
     /// Gets a value if the work has returned, and closes if it has ended otherwise. `None` after either.
     ended: Option<oneshot::Receiver<()>>,
 }
 
 impl LinkThread {
-    pub fn spawn(work: impl AsyncFnOnce() + Send + 'static) -> LinkThread {
+    pub(crate) fn spawn(work: impl AsyncFnOnce() + Send + 'static) -> LinkThread {
         let (stop, stopped) = oneshot::channel::<()>();
         let (end, ended) = oneshot::channel::<()>();
         let runtime = tokio::runtime::Handle::current();
@@ -38,7 +38,7 @@ impl LinkThread {
     }
 
     /// Returns once, when the work has returned. It never does if the thread has failed.
-    pub async fn finished(&mut self) {
+    pub(crate) async fn finished(&mut self) {
         if let Some(ended) = &mut self.ended {
             let has_returned = ended.await.is_ok();
             self.ended = None;
@@ -50,7 +50,7 @@ impl LinkThread {
     }
 
     /// Stops the work, and waits for its end.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         drop(self.stop);
         if let Some(ended) = self.ended {
             let _ = ended.await;

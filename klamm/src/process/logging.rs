@@ -56,7 +56,7 @@ const JSON_TEXT_BYTES_MAX: usize = 1_000;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     /// Human-readable text.
     Text,
     /// One JSON object per line.
@@ -67,7 +67,7 @@ pub enum LogFormat {
 ///
 /// # Errors
 /// If `KLAMM_LOG` is invalid.
-pub fn start_logging(format: LogFormat) -> Result<(Loggers, ApplyLoggers), String> {
+pub(crate) fn start_logging(format: LogFormat) -> Result<(Loggers, ApplyLoggers), String> {
     let wanted = std::env::var("KLAMM_LOG").unwrap_or_default();
     let loggers = Loggers::parse(&wanted).ok_or_else(|| {
         format!(

@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long an idle thread for blocking work stays. glibc keeps some hundred small blocks for each thread until it ends, and
 /// each of them can hold a page. This is shorter than [`INTERVAL`], or the checks would keep several threads alive in turn.
-pub const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+pub(crate) const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// The minimum gain in bytes that is worth a walk through the heaps.
 const TRIM_BYTES_MIN: usize = 4 << 20;
@@ -70,7 +70,7 @@ static TRIMS: AtomicU64 = AtomicU64::new(0);
 /// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also works
 /// where the kernel pipes dumps to a program and ignores `RLIMIT_CORE`. Unlike `PR_SET_DUMPABLE`, it leaves profilers
 /// working, and an operator can change it while the process runs.
-pub fn keep_out_of_core_dumps() {
+pub(crate) fn keep_out_of_core_dumps() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     if std::fs::write("/proc/self/coredump_filter", "0").is_err() {
         let none = Rlimit {
@@ -90,7 +90,7 @@ pub fn keep_out_of_core_dumps() {
 /// thread's. glibc keeps twice the largest block that was ever freed there, up to 64 MiB: one hostile request
 /// would raise that permanently.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub fn limit_heaps() {
+pub(crate) fn limit_heaps() {
     if is_tuned_by_environment() {
         return;
     }
@@ -106,7 +106,7 @@ pub fn limit_heaps() {
 
 /// Under a tight memory limit, makes the allocator return buffers as soon as they are freed. Otherwise the gaps that they
 /// leave in the heaps can take a third of the memory.
-pub fn conserve() {
+pub(crate) fn conserve() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if kept_bytes() == KEPT_BYTES_TIGHT && !is_tuned_by_environment() {
         // SAFETY: the arguments are numbers.
@@ -147,7 +147,7 @@ pub fn limit_heaps() {}
 /// Returns unused memory periodically, and never ends. Each walk through the heaps runs on a thread that may block, and
 /// takes a millisecond or two. `on_other_threads` reaches the threads outside the runtime, which would never empty
 /// their caches otherwise.
-pub async fn give_back(on_other_threads: impl Fn(fn())) {
+pub(crate) async fn give_back(on_other_threads: impl Fn(fn())) {
     let mut before_trims = [0_usize; STEADY_TRIMS];
     let mut level = HeapLevel::default();
     let mut caches = CacheTrims::default();
@@ -269,7 +269,7 @@ impl HeapLevel {
 /// After a crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie
 /// together. This function therefore pushes the cached blocks out with new ones. It keeps the new ones until any thread
 /// calls this function again.
-pub fn trim_thread_cache() {
+pub(crate) fn trim_thread_cache() {
     const BLOCKS: usize = 7;
     static SET_ASIDE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
     thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
@@ -308,7 +308,7 @@ fn cpu_time() -> Duration {
 }
 
 /// Approximate memory that counts against the cgroup's limit, and that the kernel cannot reclaim.
-pub fn unreclaimable_bytes() -> usize {
+pub(crate) fn unreclaimable_bytes() -> usize {
     // This directory has a link for each thread.
     let threads = std::fs::metadata("/proc/self/task").map_or(0, |task| task.nlink());
     resident_bytes() + THREAD_KERNEL_BYTES * usize::try_from(threads).unwrap_or(0)

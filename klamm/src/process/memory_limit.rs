@@ -10,7 +10,7 @@ const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// Sets the budget from `configured_bytes`, or from the cgroup if that is 0. `only_service` is the one that runs
 /// without a broker.
-pub fn apply(configured_bytes: u64, only_service: Option<&str>) {
+pub(crate) fn apply(configured_bytes: u64, only_service: Option<&str>) {
     let configured = (configured_bytes > 0).then_some((configured_bytes, memory::SETTING));
     let Some((bytes, source)) = configured.or_else(|| Some((cgroup_limit(Path::new("/"))?, "the cgroup")))
     else {
@@ -24,7 +24,7 @@ pub fn apply(configured_bytes: u64, only_service: Option<&str>) {
 }
 
 /// Reduces an HTTP port's memory for request bodies, and that for responses, to a sixteenth of the process's limit.
-pub fn fitted(limits: Limits) -> Limits {
+pub(crate) fn fitted(limits: Limits) -> Limits {
     let bytes_max = memory::port_bytes_max();
     Limits {
         bodies_bytes: limits.bodies_bytes.min(bytes_max),

@@ -26,7 +26,7 @@ const KIND_SERVER: u8 = 2;
 const STATUS_ERROR: u8 = 2;
 
 /// The destination of spans, and the attributes that describe this broker.
-pub struct Exporter {
+pub(crate) struct Exporter {
     url: String,
     headers: HeaderMap,
     resource: Value,
@@ -38,7 +38,7 @@ impl Exporter {
     ///
     /// # Errors
     /// An invalid setting.
-    pub fn plan(config: &BrokerConfig) -> Result<Option<Exporter>, String> {
+    pub(crate) fn plan(config: &BrokerConfig) -> Result<Option<Exporter>, String> {
         let Some(endpoint) = &config.traces.endpoint else {
             return Ok(None);
         };
@@ -57,7 +57,7 @@ impl Exporter {
     }
 
     /// Starts to export; `random` gives ids. Awaiting the result sends the last spans and ends the export.
-    pub fn start(mut self, spans: Arc<Spans>, random: fn() -> u64) -> impl Future<Output = ()> {
+    pub(crate) fn start(mut self, spans: Arc<Spans>, random: fn() -> u64) -> impl Future<Output = ()> {
         let (stop, mut stopped) = oneshot::channel::<()>();
         let exporting = tokio::spawn(async move {
             while timeout(INTERVAL, &mut stopped).await.is_err() {

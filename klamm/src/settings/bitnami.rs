@@ -72,7 +72,7 @@ fn variable(assignment: &Assignment) -> Option<&str> {
 
 /// The results of Bitnami's variables other than settings.
 #[derive(Debug, Default)]
-pub struct Translation {
+pub(crate) struct Translation {
     /// `KAFKA_KRAFT_CLUSTER_ID`.
     pub cluster_id: Option<String>,
     /// One sentence for each variable that another one overrides.
@@ -84,7 +84,7 @@ pub struct Translation {
 ///
 /// # Errors
 /// If the broker would be more open than the variables say, or a file cannot be read.
-pub fn translate(
+pub(crate) fn translate(
     assignments: &mut Vec<Assignment>,
     file: Option<&Path>,
     root: &Path,

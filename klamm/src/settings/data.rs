@@ -20,7 +20,7 @@ const IDENTITY: [&str; 3] = ["node.id", "broker.id", "controller.quorum.voters"]
 ///
 /// # Errors
 /// If two directories have data, and only the operator knows which one counts.
-pub fn keep_data(assignments: &mut Vec<Assignment>) -> Result<Vec<String>, String> {
+pub(crate) fn keep_data(assignments: &mut Vec<Assignment>) -> Result<Vec<String>, String> {
     let mut warnings = follow_latin_1(assignments);
     let mut plain = assignments.clone();
     plain.retain(|set| !bitnami::has_set(set));
@@ -61,7 +61,7 @@ pub fn keep_data(assignments: &mut Vec<Assignment>) -> Result<Vec<String>, Strin
 }
 
 /// Whether a broker has used the directories of these settings.
-pub fn has_data(assignments: &[Assignment]) -> bool {
+pub(crate) fn has_data(assignments: &[Assignment]) -> bool {
     DataDirectories::of(assignments)
         .logs
         .iter()

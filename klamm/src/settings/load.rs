@@ -8,7 +8,7 @@ use crate::settings;
 
 /// Settings of the broker on the command line.
 #[derive(Debug, clap::Args)]
-pub struct SettingsArgs {
+pub(crate) struct SettingsArgs {
     /// Settings, in the format of Kafka's server.properties.
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
@@ -29,7 +29,7 @@ pub struct SettingsArgs {
 
 impl SettingsArgs {
     /// No settings but those of a file.
-    pub fn in_file(file: Option<PathBuf>) -> SettingsArgs {
+    pub(crate) fn in_file(file: Option<PathBuf>) -> SettingsArgs {
         SettingsArgs {
             file,
             cluster: None,
@@ -39,7 +39,7 @@ impl SettingsArgs {
     }
 
     /// Adds a setting that wins over all others.
-    pub fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.overrides.push(format!("{name}={value}"));
     }
 }
@@ -48,7 +48,7 @@ impl SettingsArgs {
 ///
 /// # Errors
 /// All errors, one sentence per line.
-pub fn load(arguments: &SettingsArgs, container: &Container) -> Result<LoadedConfig, String> {
+pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<LoadedConfig, String> {
     let mut assignments = match &arguments.file {
         Some(file) => settings::from_file(file)?,
         None => Vec::new(),
@@ -111,7 +111,7 @@ pub fn load(arguments: &SettingsArgs, container: &Container) -> Result<LoadedCon
 }
 
 /// Settings from the environment, by the rules of Kafka's container image.
-pub struct Container {
+pub(crate) struct Container {
     /// From `KAFKA_*`.
     settings: Vec<Assignment>,
     /// `KLAMM_ADVERTISED_HOST`, which images set: the advertised host if no listeners are configured.
@@ -127,7 +127,7 @@ pub struct Container {
 
 impl Container {
     /// Reads the environment variables.
-    pub fn from_environment() -> Container {
+    pub(crate) fn from_environment() -> Container {
         let variable = |name| {
             std::env::var(name)
                 .ok()
@@ -150,7 +150,7 @@ impl Container {
     /// Whether the process runs in Klamm's own container image, where the HTTP ports are open on every
     /// address: only published ones can be reached. Settings in the environment are no evidence, as any shell
     /// may have them.
-    pub fn is_own_image(&self) -> bool {
+    pub(crate) fn is_own_image(&self) -> bool {
         self.advertised_host.is_some()
     }
 }

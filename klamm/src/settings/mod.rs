@@ -3,17 +3,17 @@
 //! `bitnami` has the variables of Bitnami's image, and `data` checks that they hide no data. `zookeeper` warns if the
 //! settings rely on ZooKeeper to find other brokers.
 
-pub mod bitnami;
+pub(crate) mod bitnami;
 mod data;
-pub mod load;
+pub(crate) mod load;
 mod names;
-pub mod providers;
-pub mod zookeeper;
+pub(crate) mod providers;
+pub(crate) mod zookeeper;
 
 use std::path::Path;
 use std::sync::Arc;
 
-pub use data::{has_data, keep_data};
+pub(crate) use data::{has_data, keep_data};
 use klamm_broker::config::{Assignment, Origin};
 use klamm_support::properties;
 use klamm_support::properties::Property;
@@ -41,7 +41,7 @@ const NOT_SETTINGS: &[&str] = &[
 ///
 /// # Errors
 /// A message with the file's name, and the line if possible.
-pub fn from_file(path: &Path) -> Result<Vec<Assignment>, String> {
+pub(crate) fn from_file(path: &Path) -> Result<Vec<Assignment>, String> {
     Ok(assignments(&path.display().to_string(), properties::read(path)?))
 }
 
@@ -70,7 +70,7 @@ fn is_link(variable: &str, value: &str) -> bool {
 /// the name in capitals with `_` for `.`, `__` for `_` and `___` for `-`. As there, `KAFKA_ADVERTISED_LISTENERS`
 /// without `KAFKA_LISTENERS` opens the listeners that it names, on every address. Bitnami's `KAFKA_CFG_`
 /// counts like `KAFKA_`.
-pub fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Vec<Assignment> {
+pub(crate) fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Vec<Assignment> {
     let mut assignments: Vec<Assignment> = variables
         .filter(|(variable, value)| !NOT_SETTINGS.contains(&variable.as_str()) && !is_link(variable, value))
         .filter_map(|(variable, value)| {
@@ -109,7 +109,7 @@ pub fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Ve
 ///
 /// # Errors
 /// A description of the invalid option.
-pub fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>, String> {
+pub(crate) fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>, String> {
     let parsed = cluster.split(',').map(|address| {
         let (host, port) = address.trim().rsplit_once(':')?;
         let port: u16 = port.parse().ok().filter(|port| *port < u16::MAX)?;
@@ -154,14 +154,14 @@ pub fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>, Strin
 }
 
 /// The directory with keys and passwords in Kafka's container image.
-pub const SECRETS: &str = "/etc/kafka/secrets";
+pub(crate) const SECRETS: &str = "/etc/kafka/secrets";
 
 /// Reads files named by environment variables of Kafka's image: `KAFKA_SSL_KEYSTORE_FILENAME` names a file in
 /// `secrets`, `KAFKA_SSL_KEYSTORE_CREDENTIALS` one that holds its password, and `KAFKA_OPTS` may name a JAAS file.
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn from_secrets(
+pub(crate) fn from_secrets(
     assignments: &mut Vec<Assignment>,
     java_options: Option<&str>,
     secrets: &Path,
@@ -216,7 +216,7 @@ fn on_every_address(advertised: &str) -> String {
 ///
 /// # Errors
 /// The first invalid one.
-pub fn from_overrides(overrides: &[String]) -> Result<Vec<Assignment>, String> {
+pub(crate) fn from_overrides(overrides: &[String]) -> Result<Vec<Assignment>, String> {
     overrides
         .iter()
         .map(|text| match text.split_once('=') {

@@ -12,7 +12,7 @@ const LIST: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
 
 /// What the broker needs to read settings from their providers again.
-pub struct ProvidedSettings {
+pub(crate) struct ProvidedSettings {
     /// The providers' own settings.
     pub declared: BTreeMap<String, String>,
     /// The settings that had placeholders, as they were written.
@@ -21,7 +21,7 @@ pub struct ProvidedSettings {
 
 impl ProvidedSettings {
     /// The error with a setting's placeholder in place of its value, which may be a secret.
-    pub fn hide_value(&self, error: &ConfigError, assignments: &[Assignment]) -> ConfigError {
+    pub(crate) fn hide_value(&self, error: &ConfigError, assignments: &[Assignment]) -> ConfigError {
         let mut error = error.clone();
         let set = assignments.iter().rfind(|set| set.name == error.name);
         let value = set.map(|set| set.value.trim()).filter(|value| !value.is_empty());
@@ -36,7 +36,7 @@ impl ProvidedSettings {
 ///
 /// # Errors
 /// The first setting whose provider does not give the value. The placeholder itself must not become a password.
-pub fn resolve(assignments: &mut Vec<Assignment>) -> Result<ProvidedSettings, String> {
+pub(crate) fn resolve(assignments: &mut Vec<Assignment>) -> Result<ProvidedSettings, String> {
     let declared = assignments.iter().filter(|set| set.name.starts_with(LIST));
     let declared = declared
         .map(|set| (set.name.clone(), set.value.trim().to_owned()))

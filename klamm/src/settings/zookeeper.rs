@@ -11,7 +11,7 @@ const QUORUM_SETTINGS: [&str; 2] = ["controller.quorum.voters", "controller.quor
 
 /// The warning for a broker that would find others through ZooKeeper. Its settings do not show whether there are any,
 /// so it may start.
-pub fn warning(assignments: &[Assignment]) -> Option<String> {
+pub(crate) fn warning(assignments: &[Assignment]) -> Option<String> {
     let address = value(assignments, CONNECT)?;
     let origin = &last(assignments, CONNECT)?.origin;
     QUORUM_SETTINGS.iter().all(|name| value(assignments, name).is_none()).then(|| {

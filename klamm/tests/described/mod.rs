@@ -11,12 +11,12 @@ fn paths() -> impl Iterator<Item = (&'static String, &'static Value)> {
     OPENAPI["paths"].as_object().unwrap().iter()
 }
 
-pub fn paths_to_get() -> impl Iterator<Item = &'static String> {
+pub(crate) fn paths_to_get() -> impl Iterator<Item = &'static String> {
     paths().filter_map(|(path, methods)| methods.get("get").map(|_| path))
 }
 
 /// Fails if the response to a request, given as method and URL, is not as described.
-pub fn check(line: &str, status: u16, body: &Value) {
+pub(crate) fn check(line: &str, status: u16, body: &Value) {
     let (method, url) = line.split_once(' ').unwrap();
     let steps: Vec<&str> = url.split('?').next().unwrap().split('/').collect();
     let fits = |path: &str| {

@@ -7,10 +7,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// A test that waits longer than this has failed.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs a `klamm` command for a broker, with this standard input.
-pub fn klamm(broker: &Broker, words: &str, input: &str) {
+pub(crate) fn klamm(broker: &Broker, words: &str, input: &str) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_klamm"))
         .env_clear()
         .env("KLAMM_BOOTSTRAP", broker.address.to_string())
@@ -26,7 +26,7 @@ pub fn klamm(broker: &Broker, words: &str, input: &str) {
 }
 
 /// The lines that a process prints. All of them are read, or it would block once the pipe is full.
-pub fn lines(pipe: impl Read + Send + 'static) -> mpsc::Receiver<String> {
+pub(crate) fn lines(pipe: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, received) = mpsc::channel();
     std::thread::spawn(move || {
         let lines = BufReader::new(pipe).lines();
@@ -38,7 +38,7 @@ pub fn lines(pipe: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 }
 
 /// The next line that contains this text.
-pub fn next_with(lines: &mpsc::Receiver<String>, part: &str) -> String {
+pub(crate) fn next_with(lines: &mpsc::Receiver<String>, part: &str) -> String {
     loop {
         let line = lines.recv_timeout(PATIENCE);
         let line = line.unwrap_or_else(|_| panic!("it says {part:?}"));
@@ -48,7 +48,7 @@ pub fn next_with(lines: &mpsc::Receiver<String>, part: &str) -> String {
     }
 }
 
-pub struct Broker {
+pub(crate) struct Broker {
     child: Child,
     pub address: SocketAddr,
     /// The log lines before it was listening.
@@ -59,17 +59,17 @@ pub struct Broker {
 }
 
 impl Broker {
-    pub fn start(overrides: &[&str]) -> Broker {
+    pub(crate) fn start(overrides: &[&str]) -> Broker {
         let data = tempfile::tempdir().expect("a temporary directory");
         Broker::start_in(data, overrides)
     }
 
-    pub fn start_in(data: tempfile::TempDir, overrides: &[&str]) -> Broker {
+    pub(crate) fn start_in(data: tempfile::TempDir, overrides: &[&str]) -> Broker {
         Broker::start_by(Command::new(env!("CARGO_BIN_EXE_klamm")), data, overrides)
     }
 
     /// Starts it with a command that takes the arguments of the binary and then becomes it.
-    pub fn start_by(mut command: Command, data: tempfile::TempDir, overrides: &[&str]) -> Broker {
+    pub(crate) fn start_by(mut command: Command, data: tempfile::TempDir, overrides: &[&str]) -> Broker {
         command.env_clear().stderr(Stdio::piped());
         command.args(["--override", "listeners=PLAINTEXT://127.0.0.1:0"]);
         command
@@ -102,15 +102,15 @@ impl Broker {
     }
 
     /// The next log line that contains this text.
-    pub fn next_line_with(&self, part: &str) -> String {
+    pub(crate) fn next_line_with(&self, part: &str) -> String {
         next_with(&self.later, part)
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub fn connect(&self) -> TcpStream {
+    pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).expect("the broker accepts");
         stream
             .set_read_timeout(Some(PATIENCE))
@@ -122,12 +122,12 @@ impl Broker {
     }
 
     /// Anonymous memory of the process, in bytes.
-    pub fn anonymous_bytes(&self) -> u64 {
+    pub(crate) fn anonymous_bytes(&self) -> u64 {
         self.bytes_in("smaps_rollup", "Anonymous:")
     }
 
     /// The most resident memory that the process has had, in bytes.
-    pub fn peak_bytes(&self) -> u64 {
+    pub(crate) fn peak_bytes(&self) -> u64 {
         self.bytes_in("status", "VmHWM:")
     }
 
@@ -146,7 +146,7 @@ impl Broker {
     }
 
     /// Takes the directory, so that it outlives this process.
-    pub fn take_data(&mut self) -> tempfile::TempDir {
+    pub(crate) fn take_data(&mut self) -> tempfile::TempDir {
         std::mem::replace(
             &mut self.data,
             tempfile::tempdir().expect("a temporary directory"),
@@ -154,11 +154,11 @@ impl Broker {
     }
 
     /// Asks it to stop cleanly.
-    pub fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         self.signal(rustix::process::Signal::TERM);
     }
 
-    pub fn signal(&self, signal: rustix::process::Signal) {
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let pid = i32::try_from(self.pid())
             .ok()
             .and_then(rustix::process::Pid::from_raw)
@@ -167,12 +167,12 @@ impl Broker {
     }
 
     /// Waits for its end; returns the exit code.
-    pub fn ended(&mut self) -> Option<i32> {
+    pub(crate) fn ended(&mut self) -> Option<i32> {
         self.child.wait().expect("it ends").code()
     }
 
     /// Fails unless an ordinary client gets quick responses.
-    pub fn serves(&self) {
+    pub(crate) fn serves(&self) {
         let mut stream = self.connect();
         stream.write_all(&api_versions(7)).expect("the broker reads");
         assert_eq!(correlation_id(&read_frame(&mut stream).expect("an answer")), 7);
@@ -187,13 +187,13 @@ impl Drop for Broker {
 }
 
 /// A frame: the length, and what is in it.
-pub fn framed(body: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(body: &[u8]) -> Vec<u8> {
     let length = i32::try_from(body.len()).expect("frames are short");
     [&length.to_be_bytes(), body].concat()
 }
 
 /// Key, version, correlation id and the client id "t".
-pub fn header(key: i16, version: i16, correlation_id: i32) -> Vec<u8> {
+pub(crate) fn header(key: i16, version: i16, correlation_id: i32) -> Vec<u8> {
     let mut header = [key.to_be_bytes(), version.to_be_bytes()].concat();
     header.extend(correlation_id.to_be_bytes());
     header.extend([0, 1, b't']);
@@ -201,12 +201,12 @@ pub fn header(key: i16, version: i16, correlation_id: i32) -> Vec<u8> {
 }
 
 /// A whole ApiVersions request in version 0.
-pub fn api_versions(correlation_id: i32) -> Vec<u8> {
+pub(crate) fn api_versions(correlation_id: i32) -> Vec<u8> {
     framed(&header(18, 0, correlation_id))
 }
 
 /// The next response without its length; `None` when the broker closed the connection.
-pub fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
+pub(crate) fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).ok()?;
     let mut frame = vec![0; usize::try_from(i32::from_be_bytes(length)).expect("no negative length")];
@@ -214,12 +214,12 @@ pub fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-pub fn correlation_id(frame: &[u8]) -> i32 {
+pub(crate) fn correlation_id(frame: &[u8]) -> i32 {
     i32::from_be_bytes(frame[..4].try_into().expect("four bytes"))
 }
 
 /// Whether the broker closes the connection; ignores any data before that.
-pub fn is_closed(stream: &mut TcpStream) -> bool {
+pub(crate) fn is_closed(stream: &mut TcpStream) -> bool {
     let mut rest = [0; 4096];
     loop {
         match stream.read(&mut rest) {

@@ -38,16 +38,16 @@ fn update_timers<K: Ord>(timers: &mut BTreeMap<K, i64>, keys: impl Iterator<Item
 }
 
 impl AbsenceTimers {
-    pub fn set_unmirrored(&mut self, topics: impl Iterator<Item = String>, now_ms: i64) {
+    pub(crate) fn set_unmirrored(&mut self, topics: impl Iterator<Item = String>, now_ms: i64) {
         update_timers(&mut self.unmirrored_ms, topics, now_ms);
     }
 
-    pub fn lacks_mirror(&self, topic: &str) -> bool {
+    pub(crate) fn lacks_mirror(&self, topic: &str) -> bool {
         self.unmirrored_ms.contains_key(topic)
     }
 
     /// The partitions that a cut goes on without; `None` if it is too early to do without one of the `unreported` ones.
-    pub fn decide_absent(&mut self, cut: &Cut, unreported: &PartitionSet) -> Option<PartitionSet> {
+    pub(crate) fn decide_absent(&mut self, cut: &Cut, unreported: &PartitionSet) -> Option<PartitionSet> {
         let keys = (unreported.iter())
             .flat_map(|(name, indexes)| indexes.iter().map(|index| (name.clone(), *index)));
         update_timers(&mut self.unreported_ms, keys, cut.at_ms);

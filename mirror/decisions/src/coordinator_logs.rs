@@ -139,7 +139,7 @@ impl CoordinatorLog {
 
 impl CoordinatorLogs {
     /// Sets the ends up to which the logs have to be read, for a cut that was requested at `cut_ms`.
-    pub fn aim_at(&mut self, topics: &[CutReportTopic], cut_ms: i64) {
+    pub(crate) fn aim_at(&mut self, topics: &[CutReportTopic], cut_ms: i64) {
         let mut before = std::mem::take(&mut self.0);
         for topic in (topics.iter()).filter(|topic| CoordinatorLogs::topics().contains(&topic.name)) {
             for partition in &topic.partitions {
@@ -161,13 +161,13 @@ impl CoordinatorLogs {
     }
 
     /// The partitions that are not read up to the cut, each with its next offset.
-    pub fn reads(&self) -> Vec<(TopicPartition, i64)> {
+    pub(crate) fn reads(&self) -> Vec<(TopicPartition, i64)> {
         let behind = self.0.iter().filter(|(_, log)| log.position < log.end);
         behind.map(|(key, log)| (key.clone(), log.position)).collect()
     }
 
     /// The topics that are read.
-    pub fn topics() -> [Str; 3] {
+    pub(crate) fn topics() -> [Str; 3] {
         [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_STATE].map(Str::from_static)
     }
 
@@ -176,7 +176,7 @@ impl CoordinatorLogs {
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn apply(&mut self, key: &TopicPartition, batches: &[Batch]) -> Result<bool, String> {
+    pub(crate) fn apply(&mut self, key: &TopicPartition, batches: &[Batch]) -> Result<bool, String> {
         let Some(log) = self.0.get_mut(key) else {
             return Ok(true);
         };
@@ -206,7 +206,7 @@ impl CoordinatorLogs {
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn apply_stored(&mut self, key: &TopicPartition, batches: &[Batch]) -> Result<(), String> {
+    pub(crate) fn apply_stored(&mut self, key: &TopicPartition, batches: &[Batch]) -> Result<(), String> {
         let log = self.0.entry(key.clone()).or_default();
         batches.iter().try_for_each(|batch| {
             let offset = batch.header().base_offset;
@@ -216,7 +216,7 @@ impl CoordinatorLogs {
     }
 
     /// The topics whose gaps [`CoordinatorLogs::review_gaps`] has yet to review.
-    pub fn topics_with_gaps(&self) -> Vec<Str> {
+    pub(crate) fn topics_with_gaps(&self) -> Vec<Str> {
         let with_gaps = self.0.iter().filter(|(_, log)| log.gap_since_ms.is_some());
         let mut topics = Vec::from_iter(with_gaps.map(|(key, _)| key.0.clone()));
         topics.dedup();
@@ -225,7 +225,7 @@ impl CoordinatorLogs {
 
     /// Forgets the logs whose gaps may have had a tombstone or a marker, so that they are read again. In the others, compaction has
     /// only removed records that later ones replace. Half of a topic's `delete_retention_ms` is a margin for clocks.
-    pub fn review_gaps(&mut self, delete_retention_ms: impl Fn(&str) -> i64, now_ms: i64) {
+    pub(crate) fn review_gaps(&mut self, delete_retention_ms: impl Fn(&str) -> i64, now_ms: i64) {
         self.0.retain(|(topic, _), log| {
             let is_recent =
                 |since_ms: i64| (0..delete_retention_ms(topic) / 2).contains(&(now_ms - since_ms));
@@ -234,7 +234,7 @@ impl CoordinatorLogs {
     }
 
     /// Adds the decisions and the offsets to a cut, with those of the transactions that are committed but lack markers.
-    pub fn complete(&self, cut: &mut Cut) {
+    pub(crate) fn complete(&self, cut: &mut Cut) {
         cut.committing = self.0.values().flat_map(|log| log.decided.producers()).collect();
         for log in self.0.values() {
             cut.groups.extend(log.groups.clone());

@@ -38,7 +38,7 @@ pub(crate) struct LeftoverTopics {
 }
 
 impl LeftoverTopics {
-    pub async fn find(
+    pub(crate) async fn find(
         standby: &impl ClusterAccess,
         journal: &LinkJournal,
     ) -> Result<LeftoverTopics, LinkError> {

@@ -48,7 +48,7 @@ pub fn check_partitions(topic: &str, partitions: usize) -> Result<(), LinkError>
 
 /// The cuts of one link, for as long as its phase stays the same. Its methods may run side by side.
 #[derive(Default)]
-pub struct CutFollower {
+pub(crate) struct CutFollower {
     /// The copy of the records reports its gaps here.
     pub tracker: RefCell<CutTracker>,
     logs: Cell<CoordinatorLogs>,
@@ -82,7 +82,7 @@ impl CutFollower {
     ///
     /// # Errors
     /// If the primary does not respond, or one of its partitions does not serve.
-    pub async fn take_cut(
+    pub(crate) async fn take_cut(
         &self,
         primary: &impl ClusterAccess,
         journal: &LinkJournal,
@@ -291,7 +291,7 @@ impl CutFollower {
     ///
     /// # Errors
     /// If the standby refuses the change.
-    pub async fn settle(
+    pub(crate) async fn settle(
         &self,
         standby: &impl ClusterAccess,
         journal: &LinkJournal,
@@ -331,7 +331,7 @@ impl CutFollower {
 impl Cut {
     /// The first offset that a partition's mirror has to keep for this cut; -1 if the cut does not have the partition. The
     /// primary may have deleted more since, such as the records that a group has read after the cut.
-    pub fn start_of(&self, (topic, partition): &TopicPartition) -> i64 {
+    pub(crate) fn start_of(&self, (topic, partition): &TopicPartition) -> i64 {
         let start =
             (self.topics.get(&**topic)).and_then(|topic| topic.starts.get(usize::try_from(*partition).ok()?));
         start.copied().unwrap_or(-1)

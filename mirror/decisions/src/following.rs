@@ -70,7 +70,7 @@ pub(crate) struct FollowingLink<'a, H: LinkHost> {
 }
 
 impl<'a, H: LinkHost> FollowingLink<'a, H> {
-    pub fn new(
+    pub(crate) fn new(
         host: &'a H,
         cx: &'a LinkContext,
         reporter: &'a LinkReporter<'a, H>,
@@ -103,7 +103,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
     }
 
     /// Copies until the phase ends, another process writes to the journal, or the source is rejected.
-    pub async fn follow_primary(&self) -> Result<(), LinkError> {
+    pub(crate) async fn follow_primary(&self) -> Result<(), LinkError> {
         let journal = pin!(self.watch_journal());
         let copy = pin!(self.copy_while_verified());
         first_of(&mut [journal, copy]).await

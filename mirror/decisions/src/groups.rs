@@ -191,7 +191,7 @@ pub(crate) async fn may_have_members(cluster: &impl ClusterAccess) -> bool {
 ///
 /// # Errors
 /// If a group has had members.
-pub async fn end_sessions(standby: &impl ClusterAccess) -> Result<(), LinkError> {
+pub(crate) async fn end_sessions(standby: &impl ClusterAccess) -> Result<(), LinkError> {
     let (groups, mut awaited) = (list_groups(standby).await?, None);
     for (name, group) in groups.into_iter().filter(|(_, group)| group.has_members) {
         let request = DescribeGroupsRequest {

@@ -58,7 +58,7 @@ pub(crate) fn has_partition(set: &PartitionSet, (name, partition): &TopicPartiti
 
 impl HeldUpPartitions {
     /// Called when a mirror has a gap, or is not known to equal its source.
-    pub fn on_failure(&mut self, key: &TopicPartition) {
+    pub(crate) fn on_failure(&mut self, key: &TopicPartition) {
         if self.wait_ms.is_some() {
             let held = self.partitions.entry(key.clone()).or_default();
             held.has_failed = true;
@@ -67,7 +67,7 @@ impl HeldUpPartitions {
     }
 
     /// Leaves partitions out without a wait, as the stored cut lacks them already.
-    pub fn leave_out(&mut self, name: &str, indexes: impl Iterator<Item = usize>) {
+    pub(crate) fn leave_out(&mut self, name: &str, indexes: impl Iterator<Item = usize>) {
         for partition in indexes.filter_map(|index| i32::try_from(index).ok()) {
             let held = self.partitions.entry((Str::from(name), partition)).or_default();
             held.is_left_out = true;
@@ -75,12 +75,17 @@ impl HeldUpPartitions {
         }
     }
 
-    pub fn has_left_out(&self) -> bool {
+    pub(crate) fn has_left_out(&self) -> bool {
         self.partitions.values().any(|held| held.is_left_out)
     }
 
     /// Adds the partitions that a new cut goes on without to `absent`. No wait ends for a topic that `is_awaited`.
-    pub fn decide_absent(&mut self, cut: &Cut, is_awaited: impl Fn(&str) -> bool, absent: &mut PartitionSet) {
+    pub(crate) fn decide_absent(
+        &mut self,
+        cut: &Cut,
+        is_awaited: impl Fn(&str) -> bool,
+        absent: &mut PartitionSet,
+    ) {
         let wait_ms = self.wait_ms.unwrap_or(i64::MAX);
         self.partitions.retain(|key, held| {
             let Some(goal) = MirrorGoal::in_cut(cut, key) else {
@@ -102,7 +107,7 @@ impl HeldUpPartitions {
     }
 
     /// Lets the partitions that have caught up return. They keep their timers, so one that fails again gets no second wait.
-    pub fn readmit_caught_up(&mut self, copied: &impl Fn(&TopicPartition, &str) -> Option<i64>) {
+    pub(crate) fn readmit_caught_up(&mut self, copied: &impl Fn(&TopicPartition, &str) -> Option<i64>) {
         for (key, held) in &mut self.partitions {
             if (held.goal.as_ref()).is_some_and(|goal| copied(key, &goal.source_id) >= Some(goal.end)) {
                 held.is_left_out = false;
@@ -112,7 +117,7 @@ impl HeldUpPartitions {
     }
 
     /// Called when a cut is complete, apart from the `absent` partitions.
-    pub fn on_complete(&mut self, cut: &Cut, absent: &PartitionSet) {
+    pub(crate) fn on_complete(&mut self, cut: &Cut, absent: &PartitionSet) {
         self.partitions.retain(|key, held| {
             if held.is_left_out {
                 held.goal = MirrorGoal::in_cut(cut, key);

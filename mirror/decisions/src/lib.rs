@@ -59,9 +59,8 @@ pub use confirmation::{await_proof_of_role, stored_role};
 pub use copy_planner::{CopyPlanner, DifferingMirror};
 pub use copy_round::{CopyAccess, CopyProblem, CopyRound, PartitionResults};
 pub use drill::{drill_refusal, plan_after_drill, request_drill, request_drill_end};
-pub use follower::{CutFollower, check_partitions};
+pub use follower::check_partitions;
 pub use generations::keep_generations;
-pub use groups::end_sessions;
 pub use host::{LinkHost, RecordCopy};
 pub use journal::{JOURNAL_TOPIC, LinkJournal};
 pub use partition_copy::{Comparison, CopyStage, LastBatch, MirrorTopic, PartitionCopy, compare};
@@ -69,14 +68,14 @@ pub use phases::request_takeover;
 pub use progress::{CUT_SECONDS_MAX, MirrorProgress};
 pub use promote::{FailoverPlan, plan_failover, plan_log_ends};
 pub use receipts::RECEIPTS_TOPIC;
-pub use replaced::{ReplacedMirrors, set_mirrors_aside};
+pub use replaced::ReplacedMirrors;
 pub use role_check::{ASSUMED, CONFIRMED, RoleCheck, StoredRole};
 pub use runner::LinkRunner;
 pub use schema_ids::{HIGHEST_IDS_KEY, HighestIds};
 pub use security::{SecurityEntries, SecurityPlan, plan_security};
 pub use selection::{InvalidPattern, SelectionWarning, TopicSelection};
 pub use settings::{
-    ClusterRole, cluster_role, is_copied, matches_topic, remove_link_settings, set_link, set_peer, set_role,
+    ClusterRole, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
 };
 pub use source::{ExpectedSource, SourceError};
 pub use state::{

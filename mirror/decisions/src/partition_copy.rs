@@ -233,7 +233,7 @@ impl PartitionCopy {
     }
 
     /// The last stable offset that the mirror should have; -1 if that is not known.
-    pub fn stable_end(&self) -> i64 {
+    pub(crate) fn stable_end(&self) -> i64 {
         self.at_end.map_or(-1, |(_, stable_end)| stable_end)
     }
 
@@ -243,7 +243,7 @@ impl PartitionCopy {
     }
 
     /// Called when an audit has found no difference.
-    pub fn on_audited(&mut self) {
+    pub(crate) fn on_audited(&mut self) {
         self.stage = CopyStage::Copying;
         if let Some((sent_ms, _)) = self.at_end {
             (self.is_suspect, self.complete_ms) = (false, Some(sent_ms));
@@ -251,12 +251,12 @@ impl PartitionCopy {
     }
 
     /// Whether the mirror had all that the source had at the last Fetch.
-    pub fn is_caught_up(&self) -> bool {
+    pub(crate) fn is_caught_up(&self) -> bool {
         self.stage == CopyStage::Copying && self.at_end.is_some() && !self.is_suspect
     }
 
     /// When the mirror last lacked nothing, unless it needs an audit.
-    pub fn complete_ms(&self) -> Option<i64> {
+    pub(crate) fn complete_ms(&self) -> Option<i64> {
         self.complete_ms.filter(|_| !self.is_suspect)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) async fn write_first_receipt(primary: &impl ClusterAccess) -> Result<
 
 /// Writes a receipt after each new cut. `stored_cut_ms` returns [`Cut::at_ms`](crate::Cut::at_ms) of the journal's cut.
 /// `on_result` gets the topic's end after each attempt; a failed one is repeated after the next cut. The primary has to be Klamm.
-pub async fn keep_writing_receipts(
+pub(crate) async fn keep_writing_receipts(
     primary: &impl ClusterAccess,
     stored_cut_ms: impl AsyncFn() -> Option<i64>,
     on_result: impl Fn(Result<i64, LinkError>),

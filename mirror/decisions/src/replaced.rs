@@ -21,7 +21,7 @@ type TopicErrors = BTreeMap<String, LinkError>;
 impl LinkState {
     /// The same state, whose cut does not depend on these mirrors. A failover to it leaves their topics empty, and says so.
     #[must_use]
-    pub fn without_mirrors(&self, mirrors: &ReplacedMirrors) -> LinkState {
+    pub(crate) fn without_mirrors(&self, mirrors: &ReplacedMirrors) -> LinkState {
         let mut state = self.clone();
         for name in mirrors.keys().map(|name| &**name) {
             state.deleted_topics.remove(name);
@@ -66,7 +66,7 @@ pub(crate) fn forget_records(state: &mut LinkState, mirrors: &ReplacedMirrors) {
 ///
 /// # Errors
 /// If the standby refuses a step. All of them can be repeated.
-pub async fn set_mirrors_aside(
+pub(crate) async fn set_mirrors_aside(
     standby: &impl ClusterAccess,
     mirrors: &ReplacedMirrors,
 ) -> Result<(), LinkError> {

@@ -42,7 +42,7 @@ pub(crate) struct LinkReporter<'a, H> {
 }
 
 impl<'a, H: LinkHost> LinkReporter<'a, H> {
-    pub fn new(host: &'a H, progress: &'a RefCell<MirrorProgress>) -> Self {
+    pub(crate) fn new(host: &'a H, progress: &'a RefCell<MirrorProgress>) -> Self {
         LinkReporter {
             host,
             progress,
@@ -52,7 +52,12 @@ impl<'a, H: LinkHost> LinkReporter<'a, H> {
     }
 
     /// Replaces the findings of an activity.
-    pub fn report_findings(&self, activity: LinkActivity, problems: Vec<String>, warnings: Vec<String>) {
+    pub(crate) fn report_findings(
+        &self,
+        activity: LinkActivity,
+        problems: Vec<String>,
+        warnings: Vec<String>,
+    ) {
         let mut findings = self.findings.borrow_mut();
         findings.insert(activity, ActivityFindings { problems, warnings });
         let problems = BTreeSet::from_iter(findings.values().flat_map(|found| found.problems.clone()));
@@ -66,19 +71,19 @@ impl<'a, H: LinkHost> LinkReporter<'a, H> {
         progress.warnings = Vec::from_iter(warnings);
     }
 
-    pub fn report_error(&self, activity: LinkActivity, error: Option<LinkError>) {
+    pub(crate) fn report_error(&self, activity: LinkActivity, error: Option<LinkError>) {
         let problems = Vec::from_iter(error.map(|error| error.to_string()));
         self.report_findings(activity, problems, Vec::new());
     }
 
     /// Reports an error that holds nothing up, after what follows from it.
-    pub fn report_warning(&self, activity: LinkActivity, consequence: &str, error: Option<LinkError>) {
+    pub(crate) fn report_warning(&self, activity: LinkActivity, consequence: &str, error: Option<LinkError>) {
         let warnings = Vec::from_iter(error.map(|error| format!("{consequence}: {error}")));
         self.report_findings(activity, Vec::new(), warnings);
     }
 
     /// Drops the problems of all activities, as they have stopped.
-    pub fn forget_problems(&self) {
+    pub(crate) fn forget_problems(&self) {
         let mut findings = self.findings.borrow_mut();
         let stopped = findings
             .iter_mut()
@@ -87,7 +92,7 @@ impl<'a, H: LinkHost> LinkReporter<'a, H> {
     }
 
     /// Reports the journal's phase, and the time of its cut.
-    pub fn report_journal(&self, journal: &LinkJournal) {
+    pub(crate) fn report_journal(&self, journal: &LinkJournal) {
         self.host.on_journal(journal);
         let state = &journal.state;
         let mut progress = self.progress.take();

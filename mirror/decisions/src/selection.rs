@@ -130,7 +130,7 @@ impl TopicSelection {
     }
 
     /// Whether a pattern is a regular expression.
-    pub fn has_regex(&self) -> bool {
+    pub(crate) fn has_regex(&self) -> bool {
         (self.included.iter().chain(&self.excluded))
             .any(|pattern| matches!(pattern.kind, PatternKind::Regex(_)))
     }

@@ -54,7 +54,7 @@ pub(crate) struct MarkedRole {
 }
 
 impl MarkedRole {
-    pub fn of(response: DescribeConfigsResponse) -> Result<MarkedRole, LinkError> {
+    pub(crate) fn of(response: DescribeConfigsResponse) -> Result<MarkedRole, LinkError> {
         let values = described_settings(response)?
             .into_values()
             .next()
@@ -482,14 +482,14 @@ pub(crate) struct CopiedTopics(TopicSelection);
 
 impl CopiedTopics {
     /// `local_topics` are the patterns that the settings of the link's cluster have. An invalid one matches nothing.
-    pub fn without(local_topics: &[String]) -> CopiedTopics {
+    pub(crate) fn without(local_topics: &[String]) -> CopiedTopics {
         let valid = local_topics
             .iter()
             .filter(|pattern| TopicSelection::excluding(&[pattern]).is_ok());
         CopiedTopics(TopicSelection::excluding(&Vec::from_iter(valid)).unwrap_or_default())
     }
 
-    pub fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         // As a mirror, the record of who owns the Iceberg tables would keep a cluster from writing its own.
         !name.starts_with("__") && name != "_klamm-tables" && self.0.selects(name)
     }
@@ -498,9 +498,4 @@ impl CopiedTopics {
 /// Whether a link copies a topic. `local_topics` are those that the settings of its cluster name. Each call compiles them.
 pub fn is_copied(name: &str, local_topics: &[String]) -> bool {
     CopiedTopics::without(local_topics).contains(name)
-}
-
-/// Whether an exclusion matches a topic. Each call compiles it, so use [`TopicSelection`] for many topics.
-pub fn matches_topic(pattern: &str, name: &str) -> bool {
-    TopicSelection::excluding(&[pattern]).is_ok_and(|selection| !selection.selects(name))
 }

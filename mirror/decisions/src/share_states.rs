@@ -90,7 +90,7 @@ impl ShareProgress {
 }
 
 impl ShareStates {
-    pub fn apply_record(&mut self, mut key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
+    pub(crate) fn apply_record(&mut self, mut key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
         let Ok(key_type @ (SNAPSHOT | UPDATE)) = key.try_get_i16() else {
             return Ok(());
         };
@@ -125,7 +125,7 @@ impl ShareStates {
     }
 
     /// Adds the progress in the topics with these names to a cut that has its consumer groups.
-    pub fn add_to_cut(&self, cut: &mut Cut, names: &BTreeMap<Uuid, String>, runs_left: &mut usize) {
+    pub(crate) fn add_to_cut(&self, cut: &mut Cut, names: &BTreeMap<Uuid, String>, runs_left: &mut usize) {
         for (key, progress) in &self.0 {
             // A state may outlive its group, whose name a consumer group can then take.
             let is_in_use = progress.start_offset >= 0 && !cut.groups.contains_key(&key.group);

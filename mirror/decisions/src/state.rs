@@ -177,7 +177,7 @@ pub struct LinkState {
 impl LinkState {
     /// The same state in another phase.
     #[must_use]
-    pub fn in_phase(&self, phase: LinkPhase) -> LinkState {
+    pub(crate) fn in_phase(&self, phase: LinkPhase) -> LinkState {
         LinkState {
             phase,
             ..self.clone()

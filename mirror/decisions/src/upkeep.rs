@@ -61,7 +61,7 @@ struct TopicRemoval {
 }
 
 impl<'a, H: LinkHost> MirrorUpkeep<'a, H> {
-    pub fn new(
+    pub(crate) fn new(
         host: &'a H,
         reporter: &'a LinkReporter<'a, H>,
         journal: &'a TaskMutex<LinkJournal>,
@@ -84,12 +84,12 @@ impl<'a, H: LinkHost> MirrorUpkeep<'a, H> {
     }
 
     /// Whether no other cut may replace the stored one.
-    pub fn keeps_stored_cut(&self) -> bool {
+    pub(crate) fn keeps_stored_cut(&self) -> bool {
         self.objection.is_some()
     }
 
     /// The topics whose mirrors could not be set aside.
-    pub fn failing_topics(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn failing_topics(&self) -> impl Iterator<Item = String> {
         let failed = self.removals.iter().filter(|(_, one)| one.failure.is_some());
         failed.map(|(name, _)| name.to_string())
     }
@@ -98,7 +98,7 @@ impl<'a, H: LinkHost> MirrorUpkeep<'a, H> {
     ///
     /// # Errors
     /// Only those of [`LinkJournal::write`]. Others are reported, and the copy of the other topics goes on.
-    pub async fn run_due(&mut self, copy: &mut impl RecordCopy) -> Result<(), LinkError> {
+    pub(crate) async fn run_due(&mut self, copy: &mut impl RecordCopy) -> Result<(), LinkError> {
         self.remove_replaced(copy).await?;
         self.remove_differing(copy).await?;
         if self.sweep_ms <= self.host.elapsed_ms() {

@@ -17,6 +17,7 @@ use super::verified_dial::{SharedExpectation, VerifiedDial};
 pub struct ClientAccess {
     /// Called for each connection, as a file with a key may be missing at first.
     options: Box<dyn Fn() -> Result<Options, String>>,
+    /// The id that the cluster has to have.
     pub cluster_id: String,
     /// Replaces the client id of the options.
     client_id: RefCell<Option<Str>>,
@@ -24,6 +25,7 @@ pub struct ClientAccess {
 }
 
 impl ClientAccess {
+    /// Access to the cluster with this id. It connects at the first request.
     pub fn new(options: Options, cluster_id: String) -> ClientAccess {
         ClientAccess {
             options: Box::new(move || Ok(options.clone())),
@@ -33,6 +35,7 @@ impl ClientAccess {
         }
     }
 
+    /// Access to one end of a link.
     pub fn to(endpoint: ClusterEndpoint) -> ClientAccess {
         let cluster_id = endpoint.cluster_id.clone();
         // The first options that can be read are kept: their dialer follows the files, and has the last good keys.
@@ -51,6 +54,7 @@ impl ClientAccess {
         }
     }
 
+    /// Access over connections that are open already.
     pub fn of(cluster: Cluster) -> ClientAccess {
         let cluster_id = cluster.metadata().cluster_id.clone().unwrap_or_default();
         ClientAccess {
@@ -60,7 +64,7 @@ impl ClientAccess {
     }
 
     /// The same cluster, without the brokers that fail the link's checks.
-    pub fn verified_by(self, expected: SharedExpectation) -> ClientAccess {
+    pub(crate) fn verified_by(self, expected: SharedExpectation) -> ClientAccess {
         let unverified = self.options;
         let options = move || {
             unverified().map(|options| Options {
@@ -78,25 +82,26 @@ impl ClientAccess {
         }
     }
 
-    pub fn set_client_id(&self, client_id: Str) {
+    pub(crate) fn set_client_id(&self, client_id: Str) {
         if self.client_id.replace(Some(client_id.clone())) != Some(client_id) {
             self.disconnect();
         }
     }
 
     /// The options of a new connection.
-    pub fn current_options(&self) -> Result<Options, LinkError> {
+    pub(crate) fn current_options(&self) -> Result<Options, LinkError> {
         let mut options = (self.options)().map_err(LinkError::Failed)?;
         options.client_id = self.client_id.borrow().clone().unwrap_or(options.client_id);
         Ok(options)
     }
 
     /// Makes the next request to each broker connect again. The addresses of the brokers stay known.
-    pub fn replace_connections(&self) {
+    pub(crate) fn replace_connections(&self) {
         self.connected
             .replace_with(|cluster| cluster.as_ref().map(Cluster::sibling));
     }
 
+    /// The cluster's client, which is connected at the first call.
     pub async fn cluster(&self) -> Result<Cluster, LinkError> {
         if let Some(cluster) = self.connected.borrow().clone() {
             return Ok(cluster);
@@ -108,7 +113,7 @@ impl ClientAccess {
     }
 
     /// Makes the next request connect again. Another cluster may have these addresses by now.
-    pub fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.connected.take();
     }
 

@@ -19,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct LinkDefinition {
     /// The cluster with this setting, as the other one reaches it.
     pub own: ClusterEndpoint,
+    /// The other cluster.
     pub peer: ClusterEndpoint,
     /// The topics that neither cluster copies: names, or prefixes with a `*`.
     #[serde(default)]
@@ -28,13 +29,16 @@ pub struct LinkDefinition {
 /// How the brokers of one cluster reach another.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ClusterEndpoint {
+    /// The id that its brokers have to report.
     pub cluster_id: String,
+    /// Its addresses, as in `bootstrap.servers`.
     pub bootstrap: String,
     /// The settings of a Kafka client, for TLS and the login.
     pub settings: BTreeMap<String, String>,
 }
 
 impl LinkDefinition {
+    /// The link of the cluster `own`.
     pub fn new(own: ClusterEndpoint, peer: ClusterEndpoint, excluded_topics: Vec<String>) -> LinkDefinition {
         LinkDefinition {
             own,
@@ -43,12 +47,13 @@ impl LinkDefinition {
         }
     }
 
+    /// The setting's value, with the passwords of both clusters.
     pub fn to_json(&self) -> String {
         serde_json::json!(self).to_string()
     }
 
     /// The definition for the other cluster.
-    pub fn reversed(&self) -> LinkDefinition {
+    pub(crate) fn reversed(&self) -> LinkDefinition {
         LinkDefinition {
             own: self.peer.clone(),
             peer: self.own.clone(),
@@ -58,6 +63,7 @@ impl LinkDefinition {
 }
 
 impl ClusterEndpoint {
+    /// `settings` are a client's, with its login.
     pub fn new(cluster_id: String, bootstrap: String, settings: BTreeMap<String, String>) -> ClusterEndpoint {
         ClusterEndpoint {
             cluster_id,
@@ -83,7 +89,7 @@ impl ClusterEndpoint {
 }
 
 /// Gives a client the id and the timeouts of a link.
-pub fn link_options(options: Options) -> Options {
+pub(crate) fn link_options(options: Options) -> Options {
     Options {
         client_id: Str::from_static(CLIENT_ID),
         request_timeout: TIMEOUT,

@@ -73,6 +73,7 @@ impl Findings {
             .extend(texts.into_iter().map(|text| (severity, kind, text)));
     }
 
+    /// Whether there is a finding that no option accepts.
     pub fn has_errors(&self) -> bool {
         self.0.iter().any(|(severity, ..)| *severity == Severity::Error)
     }

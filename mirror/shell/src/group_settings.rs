@@ -18,14 +18,14 @@ const GROUPS_AT_ONCE: usize = 100;
 
 /// One setting of one group.
 #[derive(Clone, PartialEq)]
-pub struct GroupSetting {
+pub(crate) struct GroupSetting {
     group: Str,
     name: Str,
     value: Str,
 }
 
 /// The settings that groups have of their own. Kafka lists such groups since 4.1.
-pub async fn read(access: &ClientAccess) -> Result<SecurityEntries<GroupSetting>, LinkError> {
+pub(crate) async fn read(access: &ClientAccess) -> Result<SecurityEntries<GroupSetting>, LinkError> {
     let (resource_types, mut settings) = (vec![GROUP], SecurityEntries::new());
     let listed = match access
         .call(None, &ListConfigResourcesRequest { resource_types })
@@ -66,7 +66,7 @@ pub async fn read(access: &ClientAccess) -> Result<SecurityEntries<GroupSetting>
 }
 
 /// Returns a line about each setting that the standby refuses. One that needs another setting follows the next time.
-pub async fn change(standby: &Admin, plan: &SecurityPlan<GroupSetting>) -> Result<Vec<String>, Error> {
+pub(crate) async fn change(standby: &Admin, plan: &SecurityPlan<GroupSetting>) -> Result<Vec<String>, Error> {
     let unset = plan
         .delete
         .iter()

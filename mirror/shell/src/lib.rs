@@ -21,6 +21,6 @@ mod verified_dial;
 pub mod way_back;
 
 pub use self::host::run_link;
-pub use self::returning::{await_own_proof, store_confirmed, store_role};
+pub use self::returning::{await_own_proof, store_role};
 pub use self::way_back::respond_to_probe;
 pub use crate::copy::progress::ProgressReader;

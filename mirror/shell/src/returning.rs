@@ -2,19 +2,10 @@
 
 use klamm_client::admin::{ConfigChange, ConfigResource};
 use klamm_client::{Admin, Cluster, Error, Options};
-use klamm_mirror_decisions::{CONFIRMED, await_proof_of_role};
+use klamm_mirror_decisions::await_proof_of_role;
 
 use crate::access::ClientAccess;
 use crate::definition::link_options;
-
-/// Sets [`CONFIRMED`] in the cluster to which `options` connect.
-///
-/// # Errors
-/// If the cluster does not respond, or refuses.
-pub async fn store_confirmed(options: Options, is_confirmed: bool) -> Result<(), Error> {
-    let change = ConfigChange::Set(CONFIRMED.into(), is_confirmed.to_string().into());
-    store_role(options, &[change]).await
-}
 
 /// Changes the settings that tell whether the cluster is confirmed as the primary, all at once.
 ///

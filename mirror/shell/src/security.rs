@@ -84,7 +84,7 @@ fn hashes_without<T: Clone + PartialEq>(entries: &SecurityEntries<T>, own: &BTre
 /// Compares the users, ACLs and quotas of both clusters. The `protected` principals and the standby's super users keep theirs.
 /// Adds a line to `warnings` about each kind of entry that is not copied. `was_failover` tells that a failover has made the
 /// standby of an old primary.
-pub async fn compare_security(
+pub(crate) async fn compare_security(
     primary: &ClientAccess,
     standby: &ClientAccess,
     journal: &TaskMutex<LinkJournal>,
@@ -199,7 +199,7 @@ pub async fn compare_security(
 }
 
 /// Returns a line about each setting that the standby refuses.
-pub async fn change_security(
+pub(crate) async fn change_security(
     standby: &ClientAccess,
     changes: &SecurityChanges,
 ) -> Result<Vec<String>, LinkError> {

@@ -26,10 +26,10 @@ const MARK_RETRIES: usize = 5;
 const MARK_PAUSE: Duration = Duration::from_millis(100);
 
 /// What brokers have to show; `None` until the link has read its journal.
-pub type SharedExpectation = Arc<Mutex<Option<ExpectedSource>>>;
+pub(crate) type SharedExpectation = Arc<Mutex<Option<ExpectedSource>>>;
 
 #[derive(Debug)]
-pub struct VerifiedDial {
+pub(crate) struct VerifiedDial {
     pub inner: Arc<dyn Dial>,
     pub expected: SharedExpectation,
 }

@@ -50,6 +50,7 @@ struct ProbeResponse {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProbeOutcome {
+    /// The primary reaches every broker of the standby.
     Reached,
     /// Why the primary does not reach the standby.
     Failed(String),

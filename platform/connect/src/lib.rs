@@ -22,7 +22,7 @@ pub fn serve(client: klamm_client::Options, options: Options, plugins: Plugins) 
 
 /// Connect with the built-in connectors. The worker's settings come from environment variables, such as `CONNECT_GROUP_ID`, as
 /// in Confluent's image. With `brokers`, a connector that one of their users creates runs with that user's rights.
-pub fn part_for(brokers: Option<Arc<dyn BrokerAuth>>, client: klamm_client::Options) -> PlatformService {
+pub fn part(brokers: Option<Arc<dyn BrokerAuth>>, client: klamm_client::Options) -> PlatformService {
     klamm_connect_runtime::serve(
         brokers,
         client,

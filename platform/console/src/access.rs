@@ -68,7 +68,7 @@ const MECHANISMS: [&str; 3] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"];
 
 /// Access to the cluster; clones share their state.
 #[derive(Clone)]
-pub struct Access(Arc<AccessState>);
+pub(crate) struct Access(Arc<AccessState>);
 
 struct AccessState {
     policy: AccessPolicy,
@@ -103,7 +103,7 @@ struct VisitorEntry {
 
 /// The visitor of a request, and the cluster with this visitor's rights. An argument for handlers.
 #[derive(Clone, Debug)]
-pub struct Visitor {
+pub(crate) struct Visitor {
     pub admin: Admin,
     /// The cluster as this visitor sees it. All browsers with the same rights share it.
     pub overview: CachedValue<Value>,
@@ -116,7 +116,7 @@ pub struct Visitor {
 impl Visitor {
     /// Checks whether the visitor may read from, or change, the platform services in this process. The services check
     /// the rights of an account themselves.
-    pub fn may_use_services(&self, is_change: bool) -> Result<(), ApiError> {
+    pub(crate) fn may_use_services(&self, is_change: bool) -> Result<(), ApiError> {
         let message = match (self.trust, is_change) {
             _ if self.account.is_some() => return Ok(()),
             (AnonymousRights::All, _) | (AnonymousRights::ReadOnly, false) => return Ok(()),
@@ -148,7 +148,7 @@ struct Credentials {
 }
 
 /// `/api/v1/session`: the visitor's identity; signing in and out.
-pub fn router() -> Router<Access> {
+pub(crate) fn router() -> Router<Access> {
     let methods = get(get_session).post(sign_in).delete(sign_out);
     Router::new()
         .route("/api/v1/session", methods)
@@ -156,7 +156,7 @@ pub fn router() -> Router<Access> {
 }
 
 /// Adds the [`Visitor`] to a request, and waits for a permit to handle it, or refuses it.
-pub async fn admit(State(access): State<Access>, request: Request, next: Next) -> Response {
+pub(crate) async fn admit(State(access): State<Access>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let visitor = match access.visitor(&head).await {
         Ok(visitor) => visitor,
@@ -169,19 +169,6 @@ pub async fn admit(State(access): State<Access>, request: Request, next: Next) -
     no_store(next.run(Request::from_parts(head, body)).await)
 }
 
-/// The Kafka user that a visitor has signed in as; a request extension.
-#[derive(Clone, Debug)]
-pub struct SessionUser(pub Arc<str>);
-
-/// Adds [`SessionUser`] to the request of a visitor with a session.
-pub async fn add_session_user(State(access): State<Access>, request: Request, next: Next) -> Response {
-    let (mut head, body) = request.into_parts();
-    if let Some(user) = access.session(&head).and_then(|(_, entry)| entry.user) {
-        head.extensions.insert(SessionUser(user));
-    }
-    next.run(Request::from_parts(head, body)).await
-}
-
 /// The rights of a visitor without a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AnonymousRights {
@@ -191,7 +178,7 @@ enum AnonymousRights {
 }
 
 impl Access {
-    pub fn new(
+    pub(crate) fn new(
         policy: AccessPolicy,
         cluster_options: ClusterOptions,
         sign_on: Option<SignOn>,

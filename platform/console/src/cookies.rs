@@ -9,7 +9,7 @@ use klamm_http::origin;
 const PASSWORD_SESSIONS_MAX: usize = 4;
 
 /// The name and value of each cookie.
-pub fn all(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn all(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     // Other programs on the same host may set cookies that are not ASCII.
     let lines = headers.get_all(header::COOKIE).into_iter();
     lines
@@ -17,12 +17,12 @@ pub fn all(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
         .filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='))
 }
 
-pub fn find<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn find<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     all(headers).find_map(|(found, value)| (found == name).then_some(value))
 }
 
 /// Adds a `Set-Cookie` header.
-pub fn set(response: &mut Response, cookie: &str) {
+pub(crate) fn set(response: &mut Response, cookie: &str) {
     if let Ok(cookie) = HeaderValue::from_str(cookie) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -30,7 +30,7 @@ pub fn set(response: &mut Response, cookie: &str) {
 
 /// The cookie of a session that began with a password. Browsers send a cookie to all ports of a host, so several
 /// clusters on one machine need different names.
-pub fn password_session_name(head: &Parts) -> String {
+pub(crate) fn password_session_name(head: &Parts) -> String {
     let port =
         origin::host(&head.uri, &head.headers).and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
     format!("klamm-{}", port.unwrap_or(0))
@@ -38,7 +38,7 @@ pub fn password_session_name(head: &Parts) -> String {
 
 /// The cookies of such sessions, with that of this port first. A proxy may have shown another port to the broker that
 /// has set one.
-pub fn password_sessions(head: &Parts) -> Vec<(&str, &str)> {
+pub(crate) fn password_sessions(head: &Parts) -> Vec<(&str, &str)> {
     let has_port = |name: &str| (name.strip_prefix("klamm-")).is_some_and(|port| port.parse::<u16>().is_ok());
     let mut found = Vec::from_iter(all(&head.headers).filter(|(name, _)| has_port(name)));
     let own = password_session_name(head);
@@ -48,7 +48,7 @@ pub fn password_sessions(head: &Parts) -> Vec<(&str, &str)> {
 }
 
 /// Caches must not store a visitor's responses.
-pub fn no_store(mut response: Response) -> Response {
+pub(crate) fn no_store(mut response: Response) -> Response {
     let never = HeaderValue::from_static("no-store");
     response.headers_mut().insert(header::CACHE_CONTROL, never);
     response

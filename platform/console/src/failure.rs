@@ -10,14 +10,14 @@ use serde_json::json;
 
 /// A status, a message for the user, and Kafka's name of the error, if there is one.
 #[derive(Debug)]
-pub struct ApiError {
+pub(crate) struct ApiError {
     pub status: StatusCode,
     pub message: String,
     code: Option<ErrorCode>,
 }
 
 impl ApiError {
-    pub fn new(status: StatusCode, message: impl Into<String>) -> ApiError {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> ApiError {
         ApiError {
             status,
             message: message.into(),
@@ -26,23 +26,23 @@ impl ApiError {
     }
 
     /// There are too many requests.
-    pub fn busy() -> ApiError {
+    pub(crate) fn busy() -> ApiError {
         let message = "other requests are running: try again in a moment";
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
     /// The request is invalid.
-    pub fn bad_request(message: impl Into<String>) -> ApiError {
+    pub(crate) fn bad_request(message: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// The resource does not exist.
-    pub fn missing(message: impl Into<String>) -> ApiError {
+    pub(crate) fn missing(message: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::NOT_FOUND, message)
     }
 
     /// An error of the cluster, with this advice on a second line.
-    pub fn with_advice(error: &Error, advice: Option<&str>) -> ApiError {
+    pub(crate) fn with_advice(error: &Error, advice: Option<&str>) -> ApiError {
         let reason = match error {
             Error::TimedOut { last, .. } => &**last,
             error => error,
@@ -77,7 +77,7 @@ fn status_of(error: &Error) -> StatusCode {
 }
 
 /// Whether the broker refused the name and password.
-pub fn is_refused_login(reason: &ConnectionError) -> bool {
+pub(crate) fn is_refused_login(reason: &ConnectionError) -> bool {
     matches!(reason, ConnectionError::Connect(error) if error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 

@@ -34,7 +34,7 @@ macro_rules! files {
 }
 
 /// The files that a browser loads with the page.
-pub const FILES: &[(&str, &str, &str)] = &files! {
+pub(crate) const FILES: &[(&str, &str, &str)] = &files! {
     "style.css" CSS;
     "icon.svg" "image/svg+xml";
     "main.js" JAVASCRIPT;
@@ -56,7 +56,7 @@ pub const FILES: &[(&str, &str, &str)] = &files! {
 };
 
 /// Files that a browser loads when it needs them.
-pub const LATE_FILES: &[(&str, &str, &str)] = &files! {
+pub(crate) const LATE_FILES: &[(&str, &str, &str)] = &files! {
     "manual.css" CSS;
     "losses.js" JAVASCRIPT;
     "records.js" JAVASCRIPT;
@@ -111,12 +111,12 @@ const PAGE_PATHS: [&str; 15] = [
 ];
 
 /// Whether a path is a URL of the page.
-pub fn is_page(path: &str) -> bool {
+pub(crate) fn is_page(path: &str) -> bool {
     let place = path.strip_prefix('/').and_then(|path| path.split('/').next());
     path == "/" || place.is_some_and(|place| PAGE_PATHS.contains(&place))
 }
 
-pub fn router() -> Router {
+pub(crate) fn router() -> Router {
     let html =
         |text| get(move |request_headers: HeaderMap| async move { file(&request_headers, HTML, text) });
     let page = || html(PAGE);
@@ -156,7 +156,7 @@ fn file(request_headers: &HeaderMap, kind: &'static str, text: &'static str) -> 
 }
 
 /// Adds headers against embedding, content sniffing, and use by other sites.
-pub async fn guard(mut response: Response) -> Response {
+pub(crate) async fn guard(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         response
             .headers_mut()

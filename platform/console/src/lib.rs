@@ -18,53 +18,20 @@ mod texts;
 
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::{Extension, Router};
-use klamm_registry::Schemas;
-
-pub use access::SessionUser;
 pub use config::{AccessPolicy, AnonymousWriters, ClusterOptions, OptionsFactory, Parts};
+use klamm_registry::Schemas;
 pub use sign_on::{ConsoleSessions, SessionConfig, SignOn, SignOnConfig};
 
 /// The routes for `/` and `/api/v1`. Creating them costs almost nothing: the work begins with the first
-/// visitor. The routes of `beside` are served too, and receive the signed-in user ([`SessionUser`]).
-pub fn router(cluster_options: ClusterOptions, beside: Router) -> Router {
-    router_for(AccessPolicy::default(), cluster_options, beside)
-}
-
-/// Like [`router`], with a custom access policy.
-pub fn router_for(policy: AccessPolicy, cluster_options: ClusterOptions, beside: Router) -> Router {
-    router_with_sign_on(None, policy, cluster_options, beside)
-}
-
-/// Like [`router_for`], with single sign-on. The HTTP server needs the same `sign_on` as its
-/// [`SessionAuth`](klamm_http::SessionAuth). No visitor has any rights without a login then.
-pub fn router_with_sign_on(
-    sign_on: Option<SignOn>,
-    policy: AccessPolicy,
-    cluster_options: ClusterOptions,
-    beside: Router,
-) -> Router {
-    assemble(sign_on, None, policy, cluster_options, beside)
-}
-
-/// Like [`router_with_sign_on`], and a session that begins with a password works on every broker. The HTTP server needs
-/// the same `sessions` as its [`SessionAuth`](klamm_http::SessionAuth).
-pub fn router_with_sessions(
+/// visitor. The routes of `beside` are served too. With `sessions`, a session works on every broker, and the HTTP server needs
+/// them as its [`SessionAuth`](klamm_http::SessionAuth). If they have single sign-on, no visitor has any rights without a login.
+pub fn router(
     sessions: Option<ConsoleSessions>,
     policy: AccessPolicy,
     cluster_options: ClusterOptions,
     beside: Router,
 ) -> Router {
     let sign_on = sessions.as_ref().and_then(ConsoleSessions::sign_on).cloned();
-    assemble(sign_on, sessions, policy, cluster_options, beside)
-}
-
-fn assemble(
-    sign_on: Option<SignOn>,
-    sessions: Option<ConsoleSessions>,
-    policy: AccessPolicy,
-    cluster_options: ClusterOptions,
-    beside: Router,
-) -> Router {
     let schemas = cluster_options.registry.clone().map(Schemas::of);
     let parts = cluster_options.parts.clone();
     let access = access::Access::new(policy, cluster_options, sign_on.clone(), sessions);
@@ -74,7 +41,6 @@ fn assemble(
         Some(sign_on) => api.layer(Extension(sign_on.clone())).merge(sign_on.router()),
         None => api,
     };
-    let beside = beside.layer(from_fn_with_state(access.clone(), access::add_session_user));
     Router::new()
         .merge(api)
         .merge(access::router().with_state(access))

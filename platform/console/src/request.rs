@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use klamm_http::Peer;
 
 /// Without an address from the server, no visitor is trusted.
-pub fn peer(head: &Parts) -> Peer {
+pub(crate) fn peer(head: &Parts) -> Peer {
     let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     head.extensions.get().copied().unwrap_or(Peer {
         address: nowhere,

@@ -65,12 +65,12 @@ impl std::error::Error for ValueError {}
 pub(crate) struct DecodeBudget(usize);
 
 impl DecodeBudget {
-    pub fn for_bytes(length: usize) -> DecodeBudget {
+    pub(crate) fn for_bytes(length: usize) -> DecodeBudget {
         DecodeBudget(length.saturating_mul(8).saturating_add(250_000))
     }
 
     /// Charges a number of values to the budget, and checks the nesting depth.
-    pub fn take(&mut self, values: usize, depth: usize) -> Result<(), ValueError> {
+    pub(crate) fn take(&mut self, values: usize, depth: usize) -> Result<(), ValueError> {
         if depth > DEPTH_MAX {
             return Err(format!("the value is nested more than {DEPTH_MAX} levels deep").into());
         }

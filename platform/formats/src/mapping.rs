@@ -40,7 +40,7 @@ pub mod mark {
     /// A decimal that JSON has as a number.
     pub const NUMBER: &str = "klamm.number";
     /// A time in another unit; the parameter says how many of them make a millisecond.
-    pub const UNITS_PER_MS: &str = "klamm.units.per.ms";
+    pub(crate) const UNITS_PER_MS: &str = "klamm.units.per.ms";
     /// A time that the model has no logical type for; the parameter is Avro's `logicalType`.
     pub const AVRO_TIME: &str = "klamm.avro.time";
 }
@@ -146,7 +146,7 @@ pub(crate) struct RecordDefinitions<K> {
 }
 
 impl<K: Ord + Clone> RecordDefinitions<K> {
-    pub fn new() -> RecordDefinitions<K> {
+    pub(crate) fn new() -> RecordDefinitions<K> {
         RecordDefinitions {
             indexes: BTreeMap::new(),
             keys: Vec::new(),
@@ -154,7 +154,7 @@ impl<K: Ord + Clone> RecordDefinitions<K> {
         }
     }
 
-    pub fn type_ref(&mut self, key: K) -> Schema {
+    pub(crate) fn type_ref(&mut self, key: K) -> Schema {
         let index = *self.indexes.entry(key.clone()).or_insert_with(|| {
             self.keys.push(key);
             self.keys.len() - 1
@@ -164,15 +164,15 @@ impl<K: Ord + Clone> RecordDefinitions<K> {
     }
 
     /// The record that [`RecordDefinitions::define`] takes next.
-    pub fn undefined(&self) -> Option<K> {
+    pub(crate) fn undefined(&self) -> Option<K> {
         self.keys.get(self.definitions.len()).cloned()
     }
 
-    pub fn define(&mut self, definition: Schema) {
+    pub(crate) fn define(&mut self, definition: Schema) {
         self.definitions.push(definition);
     }
 
-    pub fn finish(self, root: Schema) -> SchemaMapping {
+    pub(crate) fn finish(self, root: Schema) -> SchemaMapping {
         SchemaMapping {
             root: Arc::new(root),
             definitions: self.definitions,

@@ -236,7 +236,7 @@ pub fn charge_json_tree(json: &[u8]) -> Result<(), ChargeRefused> {
 /// # Errors
 /// As [`charge_bytes`].
 #[inline]
-pub fn charged_nulls(count: usize) -> Result<Vec<Value>, ChargeRefused> {
+pub(crate) fn charged_nulls(count: usize) -> Result<Vec<Value>, ChargeRefused> {
     charge_items::<Value>(count).map(|()| nulls(count))
 }
 

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 /// The origin of a request, if it is one of the `allowed` ones, or these include `*`.
-pub fn allowed_origin(allowed: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn allowed_origin(allowed: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
     let origin = headers.get(header::ORIGIN)?;
     let is_it = |known: &String| {
         let known = known.trim_end_matches('/').as_bytes();
@@ -15,7 +15,7 @@ pub fn allowed_origin(allowed: &[String], headers: &HeaderMap) -> Option<HeaderV
 }
 
 /// The response to a CORS preflight request, which carries no credentials.
-pub fn preflight(method: &Method, headers: &HeaderMap) -> Option<Response<Body>> {
+pub(crate) fn preflight(method: &Method, headers: &HeaderMap) -> Option<Response<Body>> {
     let requested = headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
     let requested = requested.filter(|_| method == Method::OPTIONS)?;
     let mut response = Response::new(Body::empty());
@@ -30,7 +30,7 @@ pub fn preflight(method: &Method, headers: &HeaderMap) -> Option<Response<Body>>
 }
 
 /// Adds the headers that let a page of this origin read the response.
-pub fn allow_origin(response: &mut Response<Body>, origin: HeaderValue) {
+pub(crate) fn allow_origin(response: &mut Response<Body>, origin: HeaderValue) {
     let response_headers = response.headers_mut();
     response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     response_headers.append(header::VARY, HeaderValue::from_static("origin"));

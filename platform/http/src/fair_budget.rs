@@ -38,7 +38,7 @@ impl FairBudget {
     }
 
     /// Takes an amount within the user's share, or fails at once.
-    pub fn try_take(&self, user: Option<&Arc<str>>, amount: usize) -> Option<FairPermit> {
+    pub(crate) fn try_take(&self, user: Option<&Arc<str>>, amount: usize) -> Option<FairPermit> {
         self.state().take(user, amount, true).then(|| FairPermit {
             budget: self.clone(),
             user: user.cloned(),

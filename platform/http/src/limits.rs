@@ -96,7 +96,7 @@ fn parsed_bytes_max() -> Option<usize> {
 ///
 /// A user's request is not read before its announced length is within the user's share. Other bytes are charged as they
 /// arrive.
-pub struct ChargedBody<B> {
+pub(crate) struct ChargedBody<B> {
     body: B,
     budget: FairBudget,
     user: Option<Arc<str>>,
@@ -111,7 +111,7 @@ pub struct ChargedBody<B> {
 
 /// A request's share of the budget.
 #[derive(Clone, Default)]
-pub struct BodyCharges(Arc<Mutex<ChargeState>>);
+pub(crate) struct BodyCharges(Arc<Mutex<ChargeState>>);
 
 #[derive(Default)]
 struct ChargeState {
@@ -121,7 +121,7 @@ struct ChargeState {
 
 /// Why a body was not read to its end.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub enum BodyRefusal {
+pub(crate) enum BodyRefusal {
     #[error("the body is too large")]
     TooLarge,
     #[error("the bodies of requests take too much memory")]
@@ -135,7 +135,7 @@ impl BodyCharges {
         lock(&self.0)
     }
 
-    pub fn refusal(&self) -> Option<BodyRefusal> {
+    pub(crate) fn refusal(&self) -> Option<BodyRefusal> {
         self.lock().refusal
     }
 
@@ -146,7 +146,12 @@ impl BodyCharges {
 }
 
 impl<B: Body> ChargedBody<B> {
-    pub fn new(body: B, bytes_max: usize, budget: &FairBudget, user: Option<Arc<str>>) -> ChargedBody<B> {
+    pub(crate) fn new(
+        body: B,
+        bytes_max: usize,
+        budget: &FairBudget,
+        user: Option<Arc<str>>,
+    ) -> ChargedBody<B> {
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         let mut charged = ChargedBody {
             body,
@@ -171,7 +176,7 @@ impl<B: Body> ChargedBody<B> {
         charged
     }
 
-    pub fn charges(&self) -> BodyCharges {
+    pub(crate) fn charges(&self) -> BodyCharges {
         self.charges.clone()
     }
 

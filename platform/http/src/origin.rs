@@ -20,7 +20,7 @@ pub fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
 
 /// Whether a page of another origin caused the request. Links from other pages are allowed: those pages cannot read
 /// what the visitor then sees.
-pub fn is_foreign(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+pub(crate) fn is_foreign(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let is = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
     let is_link = method.is_safe() && is("sec-fetch-mode", "navigate") && is("sec-fetch-dest", "document");
     !is_link && !is_own(uri, headers)

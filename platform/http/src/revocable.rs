@@ -11,10 +11,10 @@ use klamm_support::{Dial, DialFuture, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns the reason as an error if a login has ended.
-pub type LoginCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub(crate) type LoginCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// Opens streams that pass no byte after the check has failed.
-pub struct RevocableDialer {
+pub(crate) struct RevocableDialer {
     pub below: Arc<dyn Dial>,
     pub check: LoginCheck,
 }

@@ -99,7 +99,7 @@ impl HttpServer {
     ///
     /// # Errors
     /// As for [`HttpServer::open`].
-    pub async fn open_for(
+    pub(crate) async fn open_for(
         brokers: Option<Arc<dyn BrokerAuth>>,
         settings: Settings,
         part: PlatformService,

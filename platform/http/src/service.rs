@@ -42,7 +42,7 @@ const SMALL_RESPONSE_BYTES: u64 = 64 << 10;
 const SLOT_WAIT: Duration = Duration::from_millis(100);
 
 /// State shared by all connections of a service.
-pub struct ServerState {
+pub(crate) struct ServerState {
     pub name: &'static str,
     pub router: Router,
     pub refuse: fn(StatusCode, &str) -> Response<Body>,
@@ -93,7 +93,7 @@ impl Peer {
 }
 
 /// How many requests of a connection are being handled, and when the last one ended.
-pub struct ConnectionActivity {
+pub(crate) struct ConnectionActivity {
     busy: AtomicUsize,
     last: Mutex<Instant>,
     /// Its part of [`ServerState::busy_connections`], which its open requests hold.
@@ -101,7 +101,7 @@ pub struct ConnectionActivity {
 }
 
 impl ConnectionActivity {
-    pub fn new() -> Arc<ConnectionActivity> {
+    pub(crate) fn new() -> Arc<ConnectionActivity> {
         Arc::new(ConnectionActivity {
             busy: AtomicUsize::new(0),
             last: Mutex::new(Instant::now()),
@@ -110,7 +110,7 @@ impl ConnectionActivity {
     }
 
     /// When the connection became idle; `None` while a request is open.
-    pub fn idle_since(&self) -> Option<Instant> {
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
         let last = *lock(&self.last);
         (self.busy.load(Ordering::Acquire) == 0).then_some(last)
     }
@@ -172,7 +172,7 @@ impl http_body::Body for ResponseBody {
 }
 
 /// Handles one request. `certificate` is the distinguished name in the client's certificate.
-pub async fn handle_request(
+pub(crate) async fn handle_request(
     shared: Arc<ServerState>,
     peer: Peer,
     certificate: Option<Arc<str>>,
@@ -276,7 +276,7 @@ impl ServerState {
     }
 
     /// Waits for a free connection slot. Closes idle connections while there is none.
-    pub async fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
         loop {
             match timeout(SLOT_WAIT, Arc::clone(&self.connection_permits).acquire_owned()).await {
                 Ok(permit) => return permit.ok(),
@@ -287,7 +287,7 @@ impl ServerState {
 
     /// Returns when another client needs the slot of this connection, idle since `since`, and the minimum
     /// idle time has passed.
-    pub async fn wait_for_eviction(&self, since: Instant) {
+    pub(crate) async fn wait_for_eviction(&self, since: Instant) {
         loop {
             self.crowded.notified().await;
             if since.elapsed() >= self.limits.idle_when_crowded {

@@ -14,7 +14,10 @@ use super::{Endpoint, Environment, is_made_of};
 type Login = (&'static str, Vec<(Key, String)>);
 
 /// `None` if there is no account, or there are no credentials.
-pub fn open(access: BucketAccess<'_>, environment: Environment) -> Result<Option<ClientFactory>, String> {
+pub(crate) fn open(
+    access: BucketAccess<'_>,
+    environment: Environment,
+) -> Result<Option<ClientFactory>, String> {
     let account = access.key.map(str::to_owned);
     let account = account
         .or_else(|| environment("AZURE_STORAGE_ACCOUNT"))

@@ -15,7 +15,7 @@ use super::region::{Environment, aws_endpoint, check_region};
 use super::transport::{self, StoreError, Transport, element};
 
 /// The time limit for a response with credentials.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An assumed role lasts an hour. It is renewed early enough for the longest request.
 const RENEWAL: Duration = Duration::from_secs(50 * 60);
@@ -145,7 +145,7 @@ impl CredentialSource {
 }
 
 /// A variable with a URL.
-pub fn address(name: &str, environment: Environment) -> Result<Option<String>, String> {
+pub(crate) fn address(name: &str, environment: Environment) -> Result<Option<String>, String> {
     let parsed =
         |text: String| transport::url(&text).ok_or_else(|| format!("{name}: an address of HTTP is wanted"));
     Ok(environment(name).map(parsed).transpose()?.map(String::from))

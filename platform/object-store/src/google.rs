@@ -12,7 +12,10 @@ use super::{Endpoint, Environment};
 const KEY_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
 /// `None` if there are no credentials.
-pub fn open(access: BucketAccess<'_>, environment: Environment) -> Result<Option<ClientFactory>, String> {
+pub(crate) fn open(
+    access: BucketAccess<'_>,
+    environment: Environment,
+) -> Result<Option<ClientFactory>, String> {
     let endpoint = Endpoint::parse(access.endpoint.unwrap_or("https://storage.googleapis.com"))
         .map_err(|reason| format!("the endpoint: {reason}"))?;
     let Some(credentials) = credentials(access, environment)? else {

@@ -9,7 +9,7 @@ use url::{Host, Url};
 use crate::TcpDialer;
 
 /// Whether a URL spells out such an address, Google's name for it, or any other link-local one of IPv4.
-pub fn is_named_by(url: &Url) -> bool {
+pub(crate) fn is_named_by(url: &Url) -> bool {
     let address = match url.host() {
         Some(Host::Ipv4(address)) => IpAddr::V4(address),
         Some(Host::Ipv6(address)) => address.to_canonical(),

@@ -20,13 +20,13 @@ type Profile = BTreeMap<String, String>;
 
 /// The two files.
 #[derive(Clone, Debug)]
-pub struct ProfileFiles {
+pub(crate) struct ProfileFiles {
     config: Option<PathBuf>,
     credentials: Option<PathBuf>,
 }
 
 impl ProfileFiles {
-    pub fn find(environment: Environment) -> ProfileFiles {
+    pub(crate) fn find(environment: Environment) -> ProfileFiles {
         let path = |variable: &str, name: &str| match environment(variable) {
             Some(path) => Some(PathBuf::from(path)),
             None => environment("HOME").map(|home| PathBuf::from(home).join(".aws").join(name)),
@@ -38,7 +38,7 @@ impl ProfileFiles {
     }
 
     /// The settings of a profile; none if the files lack it.
-    pub fn read(&self, name: &str) -> Result<Profile, String> {
+    pub(crate) fn read(&self, name: &str) -> Result<Profile, String> {
         let mut profile = Profile::new();
         for path in [&self.config, &self.credentials].into_iter().flatten() {
             match std::fs::File::open(path).and_then(klamm_support::text::read) {
@@ -51,7 +51,7 @@ impl ProfileFiles {
     }
 
     /// The credentials of a profile; `None` if it names none.
-    pub fn credentials(
+    pub(crate) fn credentials(
         &self,
         name: &str,
         region: &str,

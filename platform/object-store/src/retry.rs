@@ -22,20 +22,20 @@ const THROTTLING: [&str; 4] = [
 ];
 
 /// Whether a response asks for the same request again.
-pub fn is_busy(status: u16, code: &str) -> bool {
+pub(crate) fn is_busy(status: u16, code: &str) -> bool {
     matches!(status, 408 | 429 | 500 | 502..=504) || THROTTLING.contains(&code)
 }
 
 /// The retries of one request.
 #[derive(Default)]
-pub struct Retries {
+pub(crate) struct Retries {
     count: u32,
 }
 
 impl Retries {
     /// The pause before the next attempt; `None` to give up. `elapsed` counts from the first attempt, `retry_after` is the
     /// store's wish, and `jitter` is a random number from 0 to 1.
-    pub fn next_pause(
+    pub(crate) fn next_pause(
         &mut self,
         elapsed: Duration,
         retry_after: Option<Duration>,

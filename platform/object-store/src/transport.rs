@@ -33,7 +33,7 @@ const CRC_HEADER: &str = "x-amz-checksum-crc64nvme";
 
 /// Marks the response of a store that has repeated the CRC of its request.
 #[derive(Clone, Copy)]
-pub struct CrcConfirmed;
+pub(crate) struct CrcConfirmed;
 
 /// Why a request has failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -125,19 +125,19 @@ fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
 }
 
 /// The text of an element in XML.
-pub fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
 /// Parses an address of HTTP. `object_store` panics at one that either of its two parsers refuses.
-pub fn url(text: &str) -> Option<Url> {
+pub(crate) fn url(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
     let is_valid = text.parse::<Uri>().is_ok_and(|uri| uri.scheme().is_some());
     (is_valid && ["http", "https"].contains(&url.scheme())).then_some(url)
 }
 
 /// A retry config that repeats no request: [`Transport::send`] does that, as it knows the codes of errors.
-pub fn once() -> RetryConfig {
+pub(crate) fn once() -> RetryConfig {
     RetryConfig {
         max_retries: 0,
         ..RetryConfig::default()
@@ -147,7 +147,7 @@ pub fn once() -> RetryConfig {
 /// Sends requests to one server. Any response but a success becomes a [`StoreError`], since `object_store` keeps the codes
 /// of errors to itself.
 #[derive(Clone, Debug)]
-pub struct Transport {
+pub(crate) struct Transport {
     /// `None` for a service that gives credentials: only the process's own authorities count for it.
     dial: Option<Arc<dyn Dial>>,
     within: Duration,
@@ -156,7 +156,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    pub fn new(dial: Option<Arc<dyn Dial>>, time_limit: Duration) -> Transport {
+    pub(crate) fn new(dial: Option<Arc<dyn Dial>>, time_limit: Duration) -> Transport {
         Transport {
             dial,
             within: time_limit,
@@ -165,14 +165,14 @@ impl Transport {
     }
 
     /// A builder whose clients send their requests by this transport.
-    pub fn builder(self) -> AmazonS3Builder {
+    pub(crate) fn builder(self) -> AmazonS3Builder {
         AmazonS3Builder::new()
             .with_retry(once())
             .with_http_connector(self)
     }
 
     /// Sends a request, and repeats it while the store is busy.
-    pub async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, StoreError> {
+    pub(crate) async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, StoreError> {
         let (mut head, body) = request.into_parts();
         let (uri, method) = (head.uri.clone(), head.method.clone());
         let address = uri.authority().map_or("", |authority| authority.as_str());

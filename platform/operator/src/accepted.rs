@@ -15,7 +15,7 @@ use crate::object::{Kind, Object, ObjectId};
 use crate::plan::ObservedState;
 
 /// The name of the file.
-pub const FILE: &str = "accepted.json";
+pub(crate) const FILE: &str = "accepted.json";
 
 /// The annotation of a `Kafka` that confirms edits which admit more clients.
 const UNPROTECT: &str = "klamm/remove-protection";
@@ -39,7 +39,7 @@ impl ClusterSpecs {
 }
 
 /// The content of the [`FILE`] for the present specs.
-pub fn record(observed: &ObservedState, kafka: &Object) -> String {
+pub(crate) fn record(observed: &ObservedState, kafka: &Object) -> String {
     json!(ClusterSpecs::declared(observed, kafka)).to_string()
 }
 
@@ -54,7 +54,7 @@ fn recorded(observed: &ObservedState, kafka: &Object) -> Option<ClusterSpecs> {
 }
 
 /// Whether the present specs are the accepted ones.
-pub fn is_current(observed: &ObservedState, kafka: &Object) -> bool {
+pub(crate) fn is_current(observed: &ObservedState, kafka: &Object) -> bool {
     recorded(observed, kafka).is_some_and(|specs| specs == ClusterSpecs::declared(observed, kafka))
 }
 
@@ -63,7 +63,7 @@ pub fn is_current(observed: &ObservedState, kafka: &Object) -> bool {
 ///
 /// # Errors
 /// The field that is gone, unless the annotation [`UNPROTECT`] or the manifest of `kubectl apply` confirms that.
-pub fn check_protection(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
+pub(crate) fn check_protection(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
     let Some(accepted) = recorded(observed, kafka).filter(|_| !kafka.is_marked(UNPROTECT)) else {
         return Ok(());
     };
@@ -110,7 +110,7 @@ fn removed_protection(before: &Value, after: &Value) -> Vec<String> {
 }
 
 /// The observed state with the accepted specs in place of the present ones; `None` unless they differ.
-pub fn restored(observed: &ObservedState) -> Option<ObservedState> {
+pub(crate) fn restored(observed: &ObservedState) -> Option<ObservedState> {
     let kafka = observed.of(Kind::Kafka).next()?;
     let specs =
         recorded(observed, kafka).filter(|specs| *specs != ClusterSpecs::declared(observed, kafka))?;

@@ -17,10 +17,10 @@ use crate::templates::service_port;
 const GATEWAY_PORT: u16 = 443;
 
 /// A host and a port. An empty host means the Kubernetes node on which the broker runs.
-pub type Address = (String, u16);
+pub(crate) type Address = (String, u16);
 
 /// A listener of one broker or, without a broker, the listener's bootstrap address.
-pub struct Endpoint<'a> {
+pub(crate) struct Endpoint<'a> {
     layout: &'a ClusterLayout<'a>,
     pub listener: &'a Listener,
     pub node: Option<&'a Node>,
@@ -28,7 +28,7 @@ pub struct Endpoint<'a> {
 
 impl ClusterLayout<'_> {
     /// The endpoint of a listener on one broker or, without a broker, its bootstrap endpoint.
-    pub fn endpoint<'a>(&'a self, listener: &'a Listener, node: Option<&'a Node>) -> Endpoint<'a> {
+    pub(crate) fn endpoint<'a>(&'a self, listener: &'a Listener, node: Option<&'a Node>) -> Endpoint<'a> {
         Endpoint {
             layout: self,
             listener,
@@ -37,7 +37,7 @@ impl ClusterLayout<'_> {
     }
 
     /// The names of the Services that it has regardless of its listeners.
-    pub fn default_services(&self) -> Vec<String> {
+    pub(crate) fn default_services(&self) -> Vec<String> {
         let inner = self.service_stems().into_iter();
         let inner =
             inner.flat_map(|stem| ["bootstrap", "brokers"].map(|suffix| format!("{stem}-kafka-{suffix}")));
@@ -45,7 +45,7 @@ impl ClusterLayout<'_> {
     }
 
     /// The host names for which a pod's certificate must be valid.
-    pub fn hosts(&self, observed: &ObservedState, node: &Node) -> Vec<String> {
+    pub(crate) fn hosts(&self, observed: &ObservedState, node: &Node) -> Vec<String> {
         let mut hosts = BTreeSet::from(["localhost".to_owned(), "127.0.0.1".to_owned()]);
         let mut in_domain = vec![self.host(&node.pod)];
         for name in self.default_services() {
@@ -66,7 +66,7 @@ impl ClusterLayout<'_> {
     }
 
     /// The endpoints of all listeners and brokers.
-    pub fn endpoints(&self) -> impl Iterator<Item = Endpoint<'_>> {
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = Endpoint<'_>> {
         self.declared.listeners.iter().flat_map(move |listener| {
             let nodes = self.nodes.iter().map(Some).chain([None]);
             nodes.map(move |node| self.endpoint(listener, node))
@@ -81,7 +81,7 @@ impl Endpoint<'_> {
     }
 
     /// Its declared options, with the templates of its listener filled in.
-    pub fn overrides(&self) -> ServiceOverrides {
+    pub(crate) fn overrides(&self) -> ServiceOverrides {
         let mut own = self.declared_overrides();
         own.host.take_if(|_| !self.listener.is_routed());
         own
@@ -121,7 +121,7 @@ impl Endpoint<'_> {
     }
 
     /// The name of its Service.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let (cluster, listener) = (&self.layout.kafka.id.name, &self.listener.name);
         match self.node {
             None if self.listener.exposure == Exposure::Internal => format!("{cluster}-kafka-bootstrap"),
@@ -133,7 +133,7 @@ impl Endpoint<'_> {
     }
 
     /// Its own Service, if it needs one.
-    pub fn service(&self) -> Option<Service> {
+    pub(crate) fn service(&self) -> Option<Service> {
         let (listener, requested, overrides) = (
             self.listener,
             self.listener.configuration.clone(),
@@ -186,7 +186,7 @@ impl Endpoint<'_> {
     }
 
     /// The address for clients; `None` until Kubernetes has chosen it.
-    pub fn address(&self, observed: &ObservedState) -> Option<Address> {
+    pub(crate) fn address(&self, observed: &ObservedState) -> Option<Address> {
         let (name, namespace, overrides) = (self.name(), &self.layout.kafka.id.namespace, self.overrides());
         let service = observed
             .objects
@@ -225,13 +225,13 @@ impl Endpoint<'_> {
     }
 
     /// The address of a broker, unless it follows from the name of the pod and the port of the listener.
-    pub fn chosen_address(&self, observed: &ObservedState) -> Option<Address> {
+    pub(crate) fn chosen_address(&self, observed: &ObservedState) -> Option<Address> {
         let default = (self.layout.host(&self.node?.pod), self.listener.port);
         self.address(observed).filter(|address| *address != default)
     }
 
     /// The same as [`Endpoint::address`], with the Kubernetes nodes of the brokers in place of an empty host.
-    pub fn addresses(&self, observed: &ObservedState) -> BTreeSet<Address> {
+    pub(crate) fn addresses(&self, observed: &ObservedState) -> BTreeSet<Address> {
         match self.address(observed) {
             Some((host, port)) if host.is_empty() => {
                 let pods = observed.of(Kind::Pod).filter(|pod| pod.is_of_brokers());
@@ -243,7 +243,7 @@ impl Endpoint<'_> {
     }
 
     /// The names that a certificate needs for it.
-    pub fn hosts(&self, observed: &ObservedState) -> Vec<String> {
+    pub(crate) fn hosts(&self, observed: &ObservedState) -> Vec<String> {
         let hosts = self.addresses(observed).into_iter().map(|(host, _)| host);
         let overrides = self.overrides();
         hosts
@@ -254,7 +254,7 @@ impl Endpoint<'_> {
 }
 
 /// An address as `HOST:PORT`.
-pub fn written((host, port): &Address) -> String {
+pub(crate) fn written((host, port): &Address) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),

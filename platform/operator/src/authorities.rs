@@ -38,7 +38,7 @@ const FORCE_RENEW: &str = "strimzi.io/force-renew";
 const FORCE_REPLACE: &str = "strimzi.io/force-replace";
 
 /// An authority as its Secret has it.
-pub struct Authority {
+pub(crate) struct Authority {
     /// The key and certificate that sign other certificates.
     pub signing: CertificateAndKey,
     /// The certificates to trust, in PEM: two while the key is replaced.
@@ -102,7 +102,7 @@ impl Policy {
 
 impl Authority {
     /// One of the cluster's authorities, once it exists.
-    pub fn of(observed: &ObservedState, which: &str) -> Option<Authority> {
+    pub(crate) fn of(observed: &ObservedState, which: &str) -> Option<Authority> {
         let kafka = observed.of(Kind::Kafka).next()?;
         // The status of the cluster reports an invalid policy. Its users and topics are still served.
         let policy = Policy::read(kafka, which).unwrap_or_default();
@@ -135,7 +135,7 @@ impl Authority {
     }
 
     /// The settings of a client that trusts it, and logs in with a certificate.
-    pub fn client_settings(&self, login: CertificateAndKey) -> BTreeMap<String, String> {
+    pub(crate) fn client_settings(&self, login: CertificateAndKey) -> BTreeMap<String, String> {
         let settings = [
             ("security.protocol", "SSL".to_owned()),
             ("ssl.truststore.certificates", self.trusted.clone()),
@@ -147,7 +147,7 @@ impl Authority {
 }
 
 /// The Secrets of the authorities that the user provides.
-pub fn user_secrets(kafka: &Object) -> Vec<ObjectId> {
+pub(crate) fn user_secrets(kafka: &Object) -> Vec<ObjectId> {
     let given = ["cluster", "clients"].into_iter();
     let given =
         given.filter(|which| Policy::read(kafka, which).is_ok_and(|policy| policy.is_user_provided()));
@@ -253,7 +253,7 @@ fn pair(secret: &Object, name: &str) -> Option<CertificateAndKey> {
 ///
 /// # Errors
 /// An invalid policy, or a Secret that holds no authority.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     observed: &ObservedState,
     layout: &ClusterLayout,

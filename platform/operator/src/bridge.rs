@@ -20,7 +20,13 @@ use crate::{client_settings, fields, handover, health, names, refusals};
 const PORT: u16 = 8080;
 
 /// Plans the objects and the status of a `KafkaBridge`.
-pub fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState, bridge: &Object, image: &str) {
+pub(crate) fn plan(
+    plan: &mut Plan,
+    context: &Context,
+    observed: &ObservedState,
+    bridge: &Object,
+    image: &str,
+) {
     if handover::holds_bridge(observed) {
         let advice = format!(
             "Strimzi has run this bridge. To hand it over, set the annotation {} to switch, and delete its Deployment",

@@ -33,7 +33,7 @@ use crate::{
 
 impl ClusterLayout<'_> {
     /// The objects that depend on no other: Services, budget, network policy and monitor.
-    pub fn supporting_objects(&self, observed: &ObservedState) -> Vec<Object> {
+    pub(crate) fn supporting_objects(&self, observed: &ObservedState) -> Vec<Object> {
         let (metadata, selector) = (self.metadata(&format!("{}-kafka", self.name())), self.selector());
         let budget = pods::budget(metadata.clone(), selector.clone(), &self.template);
         let mut made = vec![
@@ -95,7 +95,7 @@ impl ClusterLayout<'_> {
     ///
     /// # Errors
     /// If a template, a probe, the resources of a pool or the settings of an identity provider are invalid.
-    pub fn stateful_sets(&self, observed: &ObservedState) -> Result<Vec<Object>, String> {
+    pub(crate) fn stateful_sets(&self, observed: &ObservedState) -> Result<Vec<Object>, String> {
         oauth::check(observed, self.kafka)?;
         sign_on::check(self.kafka)?;
         // Brokers read their settings only at the start. These addresses are part of the pod template, so
@@ -224,7 +224,7 @@ impl ClusterLayout<'_> {
     }
 
     /// The ConfigMap with the settings of each broker; `None` while an address is not known.
-    pub fn settings(&self, observed: &ObservedState) -> Option<Object> {
+    pub(crate) fn settings(&self, observed: &ObservedState) -> Option<Object> {
         let common = self.common();
         let is_alone = !common.contains_key("controller.quorum.voters");
         let mut files = BTreeMap::new();
@@ -501,7 +501,7 @@ impl ClusterLayout<'_> {
     }
 
     /// Plans the changes to disks that exist. A StatefulSet gives its claim template only to new ones.
-    pub fn plan_disks(&self, plan: &mut Plan, observed: &ObservedState) {
+    pub(crate) fn plan_disks(&self, plan: &mut Plan, observed: &ObservedState) {
         for disk in disks::of(observed, self.name()) {
             let mut pools = self.declared.pools.iter().zip(&self.first_ids);
             let Some((pool, first)) = pools.find(|(pool, _)| pool.name == disk.pool) else {

@@ -43,7 +43,7 @@ const SECRET_OPTIONS: [(&str, &str); 5] = [
 ];
 
 /// The Secrets that an object takes certificates and its login from.
-pub fn user_secrets(object: &Object) -> Vec<ObjectId> {
+pub(crate) fn user_secrets(object: &Object) -> Vec<ObjectId> {
     let (spec, login) = (&object.json["spec"], &object.json["spec"]["authentication"]);
     let lists = [
         &spec["tls"]["trustedCertificates"],
@@ -62,7 +62,7 @@ pub fn user_secrets(object: &Object) -> Vec<ObjectId> {
 ///
 /// # Errors
 /// If its login is incomplete or not supported, or an entry of a Secret is missing.
-pub fn of(object: &Object, observed: &ObservedState) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn of(object: &Object, observed: &ObservedState) -> Result<BTreeMap<String, String>, String> {
     let mut client = ClientSettings {
         object,
         observed,

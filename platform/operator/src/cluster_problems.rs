@@ -15,7 +15,7 @@ const QUOTED_MAX: usize = 3;
 const FIGURES_STAY_MS: i64 = 300_000;
 
 /// Why a broker still serves an old certificate, if it has refused the one that the operator gave it.
-pub fn refused_certificate(context: &Context) -> Option<String> {
+pub(crate) fn refused_certificate(context: &Context) -> Option<String> {
     let report = context.cluster_health.as_ref()?.as_ref().ok()?;
     let problems = report["problems"].as_array()?.iter();
     let refusals = problems.filter(|problem| problem["name"] == "KlammCertificateRefused");
@@ -27,7 +27,7 @@ pub fn refused_certificate(context: &Context) -> Option<String> {
 }
 
 /// One warning for each name of a problem. A cluster that is `ready` also says if its list cannot be read.
-pub fn warnings(context: &Context, kafka: &Object, ready: &Readiness, now_ms: i64) -> Vec<Warning> {
+pub(crate) fn warnings(context: &Context, kafka: &Object, ready: &Readiness, now_ms: i64) -> Vec<Warning> {
     let report = match &context.cluster_health {
         Some(Ok(report)) => report,
         Some(Err(error)) if *ready == Readiness::Yes => {

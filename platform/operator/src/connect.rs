@@ -25,7 +25,7 @@ use crate::{client_settings, connector_secrets, handover, health, http_ports, na
 const PORT: u16 = 8083;
 
 /// The annotation without which `KafkaConnector`s are not applied to a `KafkaConnect`.
-pub const USES_CONNECTORS: &str = "strimzi.io/use-connector-resources";
+pub(crate) const USES_CONNECTORS: &str = "strimzi.io/use-connector-resources";
 
 /// A worker's group and topics: the setting, its field in `v1`, and the suffix of its default.
 const STORAGE: [(&str, &str, &str); 4] = [
@@ -54,7 +54,7 @@ struct External {
 }
 
 /// The REST interface of a `KafkaConnect`, or of the workers inside the brokers of a `Kafka`.
-pub fn rest_api(home: &Object) -> Listener {
+pub(crate) fn rest_api(home: &Object) -> Listener {
     let (name, namespace) = (&home.id.name, &home.id.namespace);
     match home.id.kind {
         Kind::Connect => Listener {
@@ -72,7 +72,7 @@ pub fn rest_api(home: &Object) -> Listener {
 /// Variables for the workers in brokers. With the defaults, they would join the group of a `KafkaConnect`.
 ///
 /// A cluster that runs without these variables gets none, because its connectors and offsets are in the default topics.
-pub fn variables_of_brokers(observed: &ObservedState) -> Vec<EnvVar> {
+pub(crate) fn variables_of_brokers(observed: &ObservedState) -> Vec<EnvVar> {
     let has_group = |set: &Object| {
         let variables = set.json["spec"]["template"]["spec"]["containers"][0]["env"].as_array();
         variables.is_some_and(|all| all.iter().any(|each| each["name"] == "CONNECT_GROUP_ID"))
@@ -97,7 +97,13 @@ fn variable(setting: &str, value: &str) -> EnvVar {
 }
 
 /// Plans the objects and the status of a `KafkaConnect`.
-pub fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState, connect: &Object, image: &str) {
+pub(crate) fn plan(
+    plan: &mut Plan,
+    context: &Context,
+    observed: &ObservedState,
+    connect: &Object,
+    image: &str,
+) {
     if handover::holds_connect(observed) {
         let advice = format!(
             "Strimzi has run these workers. To hand them over, set the annotation {} to switch, and delete their StrimziPodSet",

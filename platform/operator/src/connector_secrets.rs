@@ -10,11 +10,10 @@ use serde_json::json;
 use crate::grants::{self, INHERITED, InheritedGrants};
 use crate::object::{CLUSTER, Kind, MANAGED_BY, OPERATOR, Object, ObjectId, labels};
 use crate::plan::{ObservedState, Plan, Step};
-use crate::pods;
 use crate::secret_references::{SecretFiles, SecretReferences, is_copy_of};
 use crate::secrets::secret;
 use crate::status::Warning;
-use crate::upgrade;
+use crate::{pods, upgrade};
 
 /// Where the Secret lies in a pod, and the variable that tells the worker.
 const FOLDER: &str = "/etc/klamm/secrets";
@@ -24,7 +23,7 @@ const VARIABLE: &str = "CONNECT_SECRETS_DIRECTORY";
 const PLACEHOLDER_START: &str = "${mounted:";
 
 /// The values for the connectors of one `KafkaConnect` or `Kafka`.
-pub struct ConnectorSecrets<'a> {
+pub(crate) struct ConnectorSecrets<'a> {
     observed: &'a ObservedState,
     home: &'a Object,
     files: SecretFiles,
@@ -34,7 +33,7 @@ pub struct ConnectorSecrets<'a> {
 impl<'a> ConnectorSecrets<'a> {
     /// Begins without a value. `None` while the inherited grants are being written: they are found only once, before any
     /// connector is changed.
-    pub fn new(
+    pub(crate) fn new(
         plan: &mut Plan,
         observed: &'a ObservedState,
         home: &'a Object,
@@ -68,7 +67,7 @@ impl<'a> ConnectorSecrets<'a> {
     }
 
     /// A warning for each Secret that a connector has only inherited.
-    pub fn warnings(&self, connector: &Object) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, connector: &Object) -> Vec<Warning> {
         let inherited = self
             .without_grant(connector)
             .into_iter()
@@ -94,7 +93,7 @@ impl<'a> ConnectorSecrets<'a> {
     ///
     /// # Errors
     /// The first setting whose value is missing, or may not be read.
-    pub fn copy(
+    pub(crate) fn copy(
         &mut self,
         connector: &Object,
         config: &mut BTreeMap<String, String>,
@@ -116,7 +115,7 @@ impl<'a> ConnectorSecrets<'a> {
 
     /// Plans the Secret. An old value stays for as long as a connector may have it in its settings, since that connector
     /// reads it again whenever a task starts. It goes when its grant is taken back.
-    pub fn plan(mut self, plan: &mut Plan) {
+    pub(crate) fn plan(mut self, plan: &mut Plan) {
         let (observed, home) = (self.observed, self.home);
         let existing = self.existing();
         let withheld = observed
@@ -167,7 +166,7 @@ impl<'a> ConnectorSecrets<'a> {
 }
 
 /// Gives the pods of a `KafkaConnect` or a `Kafka` the Secret.
-pub fn add(home: &Object, pods: &mut PodTemplateSpec) {
+pub(crate) fn add(home: &Object, pods: &mut PodTemplateSpec) {
     let mut volume = pods::secret_volume("klamm-secrets", secret_id(home).name);
     if let Some(source) = &mut volume.secret {
         source.optional = Some(true);

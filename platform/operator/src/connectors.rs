@@ -50,7 +50,7 @@ const RESTART_FAILED: &str = "restart?includeTasks=true&onlyFailed=true";
 ///
 /// # Errors
 /// Why nothing runs them.
-pub fn home(observed: &ObservedState) -> Result<&Object, String> {
+pub(crate) fn home(observed: &ObservedState) -> Result<&Object, String> {
     let find = |kind| observed.of(kind).find(|object| !object.is_leaving());
     match (find(Kind::Connect), find(Kind::Kafka)) {
         (Some(connect), _) if connect.annotation(USES_CONNECTORS) != Some("true") => Err(format!(
@@ -65,7 +65,7 @@ pub fn home(observed: &ObservedState) -> Result<&Object, String> {
 }
 
 /// The Secrets from which connectors take values.
-pub fn user_secrets(observed: &ObservedState) -> Vec<ObjectId> {
+pub(crate) fn user_secrets(observed: &ObservedState) -> Vec<ObjectId> {
     let Ok(home) = home(observed) else {
         return Vec::new();
     };
@@ -77,7 +77,7 @@ pub fn user_secrets(observed: &ObservedState) -> Vec<ObjectId> {
 }
 
 /// Plans the changes to connectors.
-pub fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState) {
+pub(crate) fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState) {
     let Some(mut secrets) = home(observed)
         .map(|home| ConnectorSecrets::new(plan, observed, home))
         .transpose()

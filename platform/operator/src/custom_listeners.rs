@@ -48,7 +48,7 @@ const CLASSES: [&str; 4] = [
 ];
 
 /// The checked `authentication` of such a listener.
-pub struct CustomLogin {
+pub(crate) struct CustomLogin {
     pub has_sasl: bool,
     /// Its `listenerConfig`.
     pub settings: BTreeMap<String, String>,
@@ -59,7 +59,7 @@ impl CustomLogin {
     ///
     /// # Errors
     /// The first setting that is not supported, invalid or missing.
-    pub fn read(
+    pub(crate) fn read(
         has_sasl: bool,
         has_tls: bool,
         config: &BTreeMap<String, Value>,

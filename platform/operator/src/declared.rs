@@ -16,7 +16,7 @@ use crate::{oauth, volumes};
 
 /// The desired state of a cluster.
 #[derive(Clone, Debug)]
-pub struct DesiredState {
+pub(crate) struct DesiredState {
     /// Its brokers, in groups that are alike.
     pub pools: Vec<Pool>,
     /// The listeners for clients.
@@ -25,27 +25,19 @@ pub struct DesiredState {
     pub settings: BTreeMap<String, String>,
     /// The super users if access rules are enabled; `None` if they are disabled.
     pub authorization: Option<Vec<String>>,
-    /// The pod template: `spec.kafka.template.pod`.
-    pub pod: Value,
     /// Messages about declared settings and pools that have no effect.
     pub warnings: Vec<String>,
 }
 
 /// A pool of brokers with the same configuration. Of several disks, it describes the one with the metadata log.
 #[derive(Clone, Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     /// `kafka` without pools.
     pub name: String,
     /// The number of brokers.
     pub replicas: i32,
     /// Whether its nodes may be controllers.
     pub controls: bool,
-    /// The size of a disk; `None` for an ephemeral one.
-    pub size: Option<String>,
-    /// The class of the disks.
-    pub class: Option<String>,
-    /// The number in the name of the disk's claim.
-    pub volume: i64,
     /// Whether the disks are deleted with the cluster.
     pub delete_claim: bool,
     /// Requests and limits of a pod.
@@ -54,7 +46,7 @@ pub struct Pool {
 
 /// A listener for clients.
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub(crate) struct Listener {
     /// Its name.
     pub name: String,
     /// Its port.
@@ -73,7 +65,7 @@ pub struct Listener {
 
 /// The type of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exposure {
+pub(crate) enum Exposure {
     /// By the names of the pods.
     Internal,
     /// By Services inside of Kubernetes. With the type `tlsroute`, a Gateway leads to those.
@@ -87,7 +79,7 @@ pub enum Exposure {
 /// The `configuration` of a listener.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Configuration {
+pub(crate) struct Configuration {
     pub(crate) bootstrap: ServiceOverrides,
     pub(crate) brokers: Vec<ServiceOverrides>,
     pub(crate) class: Option<String>,
@@ -105,15 +97,12 @@ pub struct Configuration {
     pub(crate) broker_cert_chain_and_key: Option<OwnCertificate>,
     pub(crate) parent_refs: Vec<Value>,
     pub(crate) host_template: Option<String>,
-    /// The fields that are not applied.
-    #[serde(flatten)]
-    pub others: BTreeMap<String, Value>,
 }
 
 /// The declared options for one Service and its address.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ServiceOverrides {
+pub(crate) struct ServiceOverrides {
     pub(crate) broker: Option<i32>,
     pub(crate) host: Option<String>,
     pub(crate) advertised_host: Option<String>,
@@ -139,7 +128,7 @@ pub(crate) struct OwnCertificate {
 
 /// How clients authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Login {
+pub(crate) enum Login {
     /// Not at all.
     None,
     /// By a certificate.
@@ -165,8 +154,6 @@ struct Brokers {
     #[serde(default)]
     config: BTreeMap<String, Value>,
     authorization: Option<Authorization>,
-    #[serde(default)]
-    template: Value,
 }
 
 #[derive(Deserialize)]
@@ -250,7 +237,7 @@ impl DesiredState {
     ///
     /// # Errors
     /// A message about the unsupported part. An unsupported security option is never ignored silently.
-    pub fn read(kafka: &Object, pools: &[&Object]) -> Result<DesiredState, String> {
+    pub(crate) fn read(kafka: &Object, pools: &[&Object]) -> Result<DesiredState, String> {
         let spec: KafkaSpec = kafka.spec()?;
         let brokers = spec.kafka;
         let mut warnings = Vec::new();
@@ -335,7 +322,6 @@ impl DesiredState {
             listeners: listeners.into_iter().flatten().collect(),
             settings,
             authorization,
-            pod: brokers.template["pod"].clone(),
             warnings,
         })
     }
@@ -425,9 +411,6 @@ impl Pool {
             name: name.to_owned(),
             replicas,
             controls,
-            volume: disk.id(),
-            size: disk.size,
-            class: disk.class,
             delete_claim: disk.delete_claim,
             resources,
         })

@@ -14,13 +14,13 @@ use crate::plan::ObservedState;
 use crate::volumes::DataVolume;
 
 /// The annotation with the first node id of a disk's pool.
-pub const FIRST_ID: &str = "klamm/first-id";
+pub(crate) const FIRST_ID: &str = "klamm/first-id";
 
 /// The annotation with the id of the volume that has the metadata log, if a broker has several.
-pub const METADATA_VOLUME: &str = "klamm/metadata-volume";
+pub(crate) const METADATA_VOLUME: &str = "klamm/metadata-volume";
 
 /// A claim with the name `data-VOLUME-CLUSTER-POOL-NODE`.
-pub struct Disk<'a> {
+pub(crate) struct Disk<'a> {
     pub claim: &'a Object,
     pub volume: i64,
     pub pool: &'a str,
@@ -28,7 +28,7 @@ pub struct Disk<'a> {
 }
 
 /// The disks of a cluster.
-pub fn of<'a>(observed: &'a ObservedState, cluster: &str) -> Vec<Disk<'a>> {
+pub(crate) fn of<'a>(observed: &'a ObservedState, cluster: &str) -> Vec<Disk<'a>> {
     let read = |claim: &'a Object| {
         let (volume, pod) = claim.id.name.strip_prefix("data-")?.split_once('-')?;
         let (pool, node) = pod.strip_prefix(cluster)?.strip_prefix('-')?.rsplit_once('-')?;
@@ -45,7 +45,7 @@ pub fn of<'a>(observed: &'a ObservedState, cluster: &str) -> Vec<Disk<'a>> {
 
 /// Gives a pool the `volumes` that its StatefulSet has: with others, its brokers would restart without their data.
 /// Returns the refusal, if the two differ.
-pub fn keep(volumes: &mut Vec<DataVolume>, running: &Object) -> Option<&'static str> {
+pub(crate) fn keep(volumes: &mut Vec<DataVolume>, running: &Object) -> Option<&'static str> {
     let claims = running.json["spec"]["volumeClaimTemplates"]
         .as_array()
         .into_iter()
@@ -88,7 +88,7 @@ pub fn keep(volumes: &mut Vec<DataVolume>, running: &Object) -> Option<&'static 
 ///
 /// # Errors
 /// If the brokers would start with only some of their disks.
-pub fn resume<'a>(
+pub(crate) fn resume<'a>(
     volumes: &mut [DataVolume],
     disks: impl Iterator<Item = &'a Disk<'a>>,
 ) -> Result<(), String> {
@@ -125,7 +125,11 @@ fn put_first(volumes: &mut [DataVolume], id: Option<i64>) {
 }
 
 /// A claim for a disk of this size.
-pub fn claim(metadata: ObjectMeta, size: &str, mut spec: PersistentVolumeClaimSpec) -> PersistentVolumeClaim {
+pub(crate) fn claim(
+    metadata: ObjectMeta,
+    size: &str,
+    mut spec: PersistentVolumeClaimSpec,
+) -> PersistentVolumeClaim {
     spec.resources = Some(VolumeResourceRequirements {
         requests: Some([("storage".to_owned(), Quantity(size.to_owned()))].into()),
         limits: None,
@@ -139,12 +143,12 @@ pub fn claim(metadata: ObjectMeta, size: &str, mut spec: PersistentVolumeClaimSp
 
 impl Disk<'_> {
     /// Its volume among those of its pool.
-    pub fn declared<'v>(&self, volumes: &'v [DataVolume]) -> Option<&'v DataVolume> {
+    pub(crate) fn declared<'v>(&self, volumes: &'v [DataVolume]) -> Option<&'v DataVolume> {
         volumes.iter().find(|volume| volume.id() == self.volume)
     }
 
     /// How the disk differs from what its pool declares, if the operator can do no more about it.
-    pub fn mismatch(&self, volume: &DataVolume) -> Option<String> {
+    pub(crate) fn mismatch(&self, volume: &DataVolume) -> Option<String> {
         let name = &self.claim.id.name;
         let declared = volume.size.as_deref()?;
         let requested = self.claim.text("/spec/resources/requests/storage")?;
@@ -167,7 +171,7 @@ impl Disk<'_> {
     }
 
     /// The change of the claim, if it is smaller than its pool declares.
-    pub fn grown(&self, volume: &DataVolume) -> Option<Object> {
+    pub(crate) fn grown(&self, volume: &DataVolume) -> Option<Object> {
         let existing = self
             .claim
             .text("/spec/resources/requests/storage")

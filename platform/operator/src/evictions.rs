@@ -19,7 +19,7 @@ const RENEWAL_MS: i64 = 60_000;
 const AGE_MIN_MS: i64 = 5_000;
 
 /// Plans the entries of the `budget` for the brokers of the `pools`.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     context: &Context,
     observed: &ObservedState,
@@ -58,7 +58,7 @@ pub fn plan(
 }
 
 /// Whether a budget has entries, which have to be renewed or removed soon.
-pub fn has_entries(budget: &Object) -> bool {
+pub(crate) fn has_entries(budget: &Object) -> bool {
     let entries = budget.json["status"]["disruptedPods"].as_object();
     entries.is_some_and(|entries| !entries.is_empty())
 }

@@ -14,20 +14,20 @@ use crate::plan::ObservedState;
 const GRANT: &str = "klamm/connectors";
 
 /// The annotation with the [`InheritedGrants`], in JSON.
-pub const INHERITED: &str = "klamm/inherited-grants";
+pub(crate) const INHERITED: &str = "klamm/inherited-grants";
 
 /// The names of Secrets, by the uid of the `KafkaConnector` that has inherited them.
 #[derive(Default)]
-pub struct InheritedGrants(BTreeMap<String, BTreeSet<String>>);
+pub(crate) struct InheritedGrants(BTreeMap<String, BTreeSet<String>>);
 
 /// Whether a Secret's annotation names a connector.
-pub fn is_granted(secret: &Object, connector: &str) -> bool {
+pub(crate) fn is_granted(secret: &Object, connector: &str) -> bool {
     let mut names = secret.annotation(GRANT).unwrap_or_default().split(',');
     names.any(|name| name.trim() == connector || name.trim() == "*")
 }
 
 /// Says that a Secret is not granted, and how to grant it.
-pub fn advice(secret: &Object, connector: &Object) -> String {
+pub(crate) fn advice(secret: &Object, connector: &Object) -> String {
     format!(
         "{} is not granted to this connector: add {} to the Secret's annotation {GRANT}",
         secret.id, connector.id.name
@@ -36,12 +36,12 @@ pub fn advice(secret: &Object, connector: &Object) -> String {
 
 impl InheritedGrants {
     /// The list on the Secret with the `copies`; `None` until `upgrade` has written it.
-    pub fn read(copies: &Object) -> Option<InheritedGrants> {
+    pub(crate) fn read(copies: &Object) -> Option<InheritedGrants> {
         let listed = serde_json::from_str(copies.annotation(INHERITED)?);
         Some(InheritedGrants(listed.unwrap_or_default()))
     }
 
-    pub fn insert(&mut self, connector: &Object, secret: String) {
+    pub(crate) fn insert(&mut self, connector: &Object, secret: String) {
         self.0
             .entry(uid(connector).to_owned())
             .or_default()
@@ -49,14 +49,14 @@ impl InheritedGrants {
     }
 
     /// Whether a connector has inherited a Secret.
-    pub fn contains(&self, connector: &Object, secret: &Object) -> bool {
+    pub(crate) fn contains(&self, connector: &Object, secret: &Object) -> bool {
         self.0
             .get(uid(connector))
             .is_some_and(|names| names.contains(&secret.id.name))
     }
 
     /// Forgets the Secrets that have been granted since, so that such a grant can be taken back.
-    pub fn remove_granted(&mut self, observed: &ObservedState) {
+    pub(crate) fn remove_granted(&mut self, observed: &ObservedState) {
         for connector in observed.of(Kind::Connector) {
             let has_grant = |name: &str| {
                 let secret =
@@ -72,7 +72,7 @@ impl InheritedGrants {
     }
 
     /// The value of the annotation [`INHERITED`].
-    pub fn to_annotation(&self) -> String {
+    pub(crate) fn to_annotation(&self) -> String {
         json!(self.0).to_string()
     }
 }

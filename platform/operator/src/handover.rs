@@ -12,15 +12,15 @@ use crate::object::{CLUSTER, Kind, Labels, MANAGED_BY, OPERATOR, Object, ObjectI
 use crate::plan::{ObservedState, Plan};
 
 /// The annotation with which a user requests a stage: `mirror`, `switch` or `skip-copy`.
-pub const REQUESTED_STAGE: &str = "klamm/from-strimzi";
+pub(crate) const REQUESTED_STAGE: &str = "klamm/from-strimzi";
 /// The annotation on the StatefulSets and disks of the new brokers with the furthest stage that they have seen.
 const RECORD: &str = "klamm/handover";
 /// What the stem of a cluster from Strimzi adds to its name.
-pub const STEM_SUFFIX: &str = "-klamm";
+pub(crate) const STEM_SUFFIX: &str = "-klamm";
 
 /// The stages, in the order in which a record of one replaces that of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HandoverStage {
+pub(crate) enum HandoverStage {
     /// The user has not requested a handover.
     Untouched,
     /// Strimzi serves the clients, and the new brokers get its records.
@@ -45,7 +45,7 @@ const RECORDED: [(HandoverStage, &str); 4] = [
 ];
 
 /// The stage of a cluster; `None` if Strimzi has not run it.
-pub fn stage(observed: &ObservedState, kafka: &Object) -> Option<HandoverStage> {
+pub(crate) fn stage(observed: &ObservedState, kafka: &Object) -> Option<HandoverStage> {
     let has_stem = stem(observed, &kafka.id.name) != kafka.id.name;
     let recorded = recorded(observed);
     let has_traces = left_by_strimzi(observed, "Kafka").any(|object| object.id.kind != Kind::Secret);
@@ -72,7 +72,7 @@ pub fn stage(observed: &ObservedState, kafka: &Object) -> Option<HandoverStage> 
 }
 
 /// The name that the pods, disks and inner Services of a cluster's brokers begin with, once it has any of them.
-pub fn stem(observed: &ObservedState, cluster: &str) -> String {
+pub(crate) fn stem(observed: &ObservedState, cluster: &str) -> String {
     let (stem, label) = (
         format!("{cluster}{STEM_SUFFIX}"),
         format!("{cluster}{STEM_SUFFIX}-kafka"),
@@ -85,12 +85,12 @@ pub fn stem(observed: &ObservedState, cluster: &str) -> String {
 }
 
 /// The name of an object that helps to copy a cluster's records.
-pub fn helper(cluster: &str, job: &str) -> String {
+pub(crate) fn helper(cluster: &str, job: &str) -> String {
     format!("{cluster}{STEM_SUFFIX}-{job}")
 }
 
 /// The labels that select the pod which copies a cluster's records.
-pub fn helper_selector(cluster: &str) -> Labels {
+pub(crate) fn helper_selector(cluster: &str) -> Labels {
     labels(&[
         (CLUSTER, cluster),
         ("strimzi.io/name", &helper(cluster, "mirror")),
@@ -103,14 +103,14 @@ fn stage_holders(observed: &ObservedState) -> impl Iterator<Item = &Object> {
 }
 
 /// The furthest stage that was recorded.
-pub fn recorded(observed: &ObservedState) -> Option<HandoverStage> {
+pub(crate) fn recorded(observed: &ObservedState) -> Option<HandoverStage> {
     let words = stage_holders(observed).filter_map(|object| object.annotation(RECORD));
     let stages = words.filter_map(|word| RECORDED.iter().find(|(_, known)| *known == word));
     stages.map(|(stage, _)| *stage).max()
 }
 
 /// Records a stage that later rounds depend on.
-pub fn record(plan: &mut Plan, observed: &ObservedState, owner_id: &ObjectId, stage: HandoverStage) {
+pub(crate) fn record(plan: &mut Plan, observed: &ObservedState, owner_id: &ObjectId, stage: HandoverStage) {
     let Some((_, word)) = RECORDED.iter().find(|(known, _)| *known == stage) else {
         return;
     };
@@ -136,17 +136,17 @@ fn left_by_strimzi<'a>(observed: &'a ObservedState, kind: &'a str) -> impl Itera
 }
 
 /// Whether Strimzi has pods for a resource of this kind. Those of a `Kafka` include its topic and user operators.
-pub fn runs(observed: &ObservedState, kind: &str) -> bool {
+pub(crate) fn runs(observed: &ObservedState, kind: &str) -> bool {
     left_by_strimzi(observed, kind).any(|object| object.id.kind == Kind::Pod)
 }
 
 /// Whether Strimzi has pods for the `Kafka` that are not terminating.
-pub fn stays(observed: &ObservedState) -> bool {
+pub(crate) fn stays(observed: &ObservedState) -> bool {
     left_by_strimzi(observed, "Kafka").any(|object| object.id.kind == Kind::Pod && !object.is_leaving())
 }
 
 /// Whether the workers of a `KafkaConnect` are still Strimzi's. They keep their state in topics, so nothing is copied.
-pub fn holds_connect(observed: &ObservedState) -> bool {
+pub(crate) fn holds_connect(observed: &ObservedState) -> bool {
     let mut left = left_by_strimzi(observed, "KafkaConnect");
     let is_asked = |connect: &Object| connect.annotation(REQUESTED_STAGE) == Some("switch");
     runs(observed, "KafkaConnect")
@@ -158,7 +158,7 @@ pub fn holds_connect(observed: &ObservedState) -> bool {
 }
 
 /// Whether the pods of a `KafkaBridge` are still Strimzi's.
-pub fn holds_bridge(observed: &ObservedState) -> bool {
+pub(crate) fn holds_bridge(observed: &ObservedState) -> bool {
     let is_asked = |bridge: &Object| bridge.annotation(REQUESTED_STAGE) == Some("switch");
     runs(observed, "KafkaBridge")
         || left_by_strimzi(observed, "KafkaBridge").any(|object| object.id.kind == Kind::Service)

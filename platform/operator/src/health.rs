@@ -8,7 +8,7 @@ use crate::object::{Kind, Object, ObjectId};
 use crate::plan::{Context, ObservedState, SyncState};
 
 /// The existing pods of a StatefulSet that are not being deleted.
-pub fn pods_of<'a>(observed: &'a ObservedState, set: &'a Object) -> impl Iterator<Item = &'a Object> {
+pub(crate) fn pods_of<'a>(observed: &'a ObservedState, set: &'a Object) -> impl Iterator<Item = &'a Object> {
     let pods = set.ordinals().filter_map(move |ordinal| {
         let name = format!("{}-{ordinal}", set.id.name);
         observed
@@ -19,7 +19,7 @@ pub fn pods_of<'a>(observed: &'a ObservedState, set: &'a Object) -> impl Iterato
 }
 
 /// The container of a pod that has a port of this name, and the port's number.
-pub fn container_port<'a>(pod: &'a Object, name: &str) -> Option<(&'a Value, u16)> {
+pub(crate) fn container_port<'a>(pod: &'a Object, name: &str) -> Option<(&'a Value, u16)> {
     let mut containers = pod.json["spec"]["containers"].as_array()?.iter();
     containers.find_map(|container| {
         let port = container["ports"]
@@ -31,18 +31,18 @@ pub fn container_port<'a>(pod: &'a Object, name: &str) -> Option<(&'a Value, u16
 }
 
 /// Whether a pod is in its Services.
-pub fn is_ready(pod: &Object) -> bool {
+pub(crate) fn is_ready(pod: &Object) -> bool {
     !pod.is_leaving() && pod.readiness()["status"] == "True"
 }
 
 /// Whether a pod is not ready, or its broker reports that it is not in sync.
-pub fn is_impaired(context: &Context, pod: &Object) -> bool {
+pub(crate) fn is_impaired(context: &Context, pod: &Object) -> bool {
     let sync = context.sync.get(&pod.id.name);
     !is_ready(pod) || matches!(sync, Some(SyncState::Behind | SyncState::Unregistered))
 }
 
 /// Why a StatefulSet does not serve as it should; `None` if it does.
-pub fn unready_reason(context: &Context, observed: &ObservedState, id: &ObjectId) -> Option<String> {
+pub(crate) fn unready_reason(context: &Context, observed: &ObservedState, id: &ObjectId) -> Option<String> {
     let Some(set) = observed.objects.get(id) else {
         return Some(format!("{} is being made", id.name));
     };
@@ -57,7 +57,7 @@ pub fn unready_reason(context: &Context, observed: &ObservedState, id: &ObjectId
 }
 
 /// The same for a StatefulSet that restarts its pods itself. `is_applied` says whether it has its latest declaration.
-pub fn rollout_reason(
+pub(crate) fn rollout_reason(
     context: &Context,
     observed: &ObservedState,
     id: &ObjectId,
@@ -74,7 +74,7 @@ pub fn rollout_reason(
 }
 
 /// A summary, with the detail after it if there is one.
-pub fn explained(summary: String, detail: Option<String>) -> String {
+pub(crate) fn explained(summary: String, detail: Option<String>) -> String {
     match detail {
         Some(detail) => format!("{summary}: {detail}"),
         None => summary,
@@ -92,7 +92,10 @@ fn first_reason(context: &Context, observed: &ObservedState, set: &Object) -> Op
 
 /// The StatefulSet if it lacks a pod, and its pods that are pending for no known reason. Kubernetes explains these only
 /// in events.
-pub fn unexplained<'a>(observed: &'a ObservedState, set: &'a Object) -> impl Iterator<Item = &'a Object> {
+pub(crate) fn unexplained<'a>(
+    observed: &'a ObservedState,
+    set: &'a Object,
+) -> impl Iterator<Item = &'a Object> {
     let lacks_pod = set.ordinals().any(|ordinal| {
         let name = format!("{}-{ordinal}", set.id.name);
         let id = ObjectId::new(Kind::Pod, &set.id.namespace, &name);
@@ -107,7 +110,7 @@ pub fn unexplained<'a>(observed: &'a ObservedState, set: &'a Object) -> impl Ite
 }
 
 /// Why a StatefulSet cannot create a pod or its claim, such as a quota or an admission policy.
-pub fn creation_reason(context: &Context, set: &Object) -> Option<String> {
+pub(crate) fn creation_reason(context: &Context, set: &Object) -> Option<String> {
     latest_warning(context, set).map(|event| event["message"].as_str().unwrap_or_default().to_owned())
 }
 
@@ -143,7 +146,7 @@ fn start_reason(context: &Context, pod: &Object) -> Option<String> {
 }
 
 /// What is known to be wrong with a pod, after its name.
-pub fn pod_reason(context: &Context, pod: &Object) -> Option<String> {
+pub(crate) fn pod_reason(context: &Context, pod: &Object) -> Option<String> {
     let name = &pod.id.name;
     if let Some(reason) = start_reason(context, pod) {
         return Some(format!("pod {name} {reason}"));

@@ -73,7 +73,7 @@ impl Default for Brokers {
 ///
 /// # Errors
 /// A message about the invalid field.
-pub fn expand(kafka: &Object) -> Result<Vec<Value>, String> {
+pub(crate) fn expand(kafka: &Object) -> Result<Vec<Value>, String> {
     let spec: Spec = kafka.spec()?;
     let name = kafka.cluster().unwrap_or_default();
     let (cpu, memory) = size_of(&spec.kafka.resources_preset)

@@ -7,9 +7,9 @@ use serde_json::Value;
 use crate::object::Object;
 
 /// The setting with the addresses of the admin port.
-pub const ADMIN_LISTENERS: &str = "klamm.admin.listeners";
+pub(crate) const ADMIN_LISTENERS: &str = "klamm.admin.listeners";
 /// The setting with the certificate of all HTTP ports. Without it, they use the broker's own.
-pub const KEYSTORE: &str = "klamm.http.keystore.location";
+pub(crate) const KEYSTORE: &str = "klamm.http.keystore.location";
 /// With this setting, a port with TLS requires a client certificate.
 const TRUSTSTORE: &str = "klamm.http.truststore.location";
 
@@ -18,7 +18,7 @@ const OPEN_PORTS: &str = "klamm/open-ports";
 
 /// A part of the broker that speaks HTTP.
 #[derive(Clone, Copy)]
-pub struct HttpService {
+pub(crate) struct HttpService {
     /// The name of its port in pods and Services.
     pub name: &'static str,
     setting: &'static str,
@@ -34,28 +34,28 @@ const fn service(name: &'static str, setting: &'static str, default_port: u16) -
 }
 
 /// Metrics, health and the console.
-pub const ADMIN: HttpService = service("admin", ADMIN_LISTENERS, 9644);
+pub(crate) const ADMIN: HttpService = service("admin", ADMIN_LISTENERS, 9644);
 /// Connect's REST interface.
-pub const CONNECT: HttpService = service("connect", "klamm.connect.listeners", 8083);
+pub(crate) const CONNECT: HttpService = service("connect", "klamm.connect.listeners", 8083);
 /// The REST proxy.
-pub const PROXY: HttpService = service("proxy", "klamm.proxy.listeners", 8082);
+pub(crate) const PROXY: HttpService = service("proxy", "klamm.proxy.listeners", 8082);
 /// The parts for clients that the NetworkPolicy always admits.
-pub const STANDARD: [HttpService; 3] = [
+pub(crate) const STANDARD: [HttpService; 3] = [
     service("registry", "klamm.registry.listeners", 8081),
     CONNECT,
     service("sql", "klamm.sql.listeners", 8088),
 ];
 /// The parts for clients that the NetworkPolicy admits on request. Their ports give way to a listener of the same name
 /// or number.
-pub const OPTIONAL: [HttpService; 2] = [PROXY, service("catalog", "klamm.table.listeners", 8181)];
+pub(crate) const OPTIONAL: [HttpService; 2] = [PROXY, service("catalog", "klamm.table.listeners", 8181)];
 
 /// The admin port once more, where the monitoring of Strimzi and Hikube looks for metrics.
-pub const METRICS_PORT: (&str, u16) = ("tcp-prometheus", 9404);
+pub(crate) const METRICS_PORT: (&str, u16) = ("tcp-prometheus", 9404);
 
 impl HttpService {
     /// Its listener for other pods: the first with TLS, or else the first. If the part is off, or listens only on loopback,
     /// this is its default.
-    pub fn listener(self, kafka: &Object) -> Listener {
+    pub(crate) fn listener(self, kafka: &Object) -> Listener {
         let mut listeners = self.reachable(kafka);
         // The kubelet has no client certificate.
         if self.name == ADMIN.name && setting(kafka, TRUSTSTORE).is_some() {
@@ -72,17 +72,17 @@ impl HttpService {
     }
 
     /// Whether a login may be sent to one of its listeners: a part that has TLS gets none over plain HTTP.
-    pub fn takes_login(self, kafka: &Object, listener: &Listener) -> bool {
+    pub(crate) fn takes_login(self, kafka: &Object, listener: &Listener) -> bool {
         listener.tls || self.reachable(kafka).iter().all(|declared| !declared.tls)
     }
 
     /// The name and the number of its port.
-    pub fn port(self, kafka: &Object) -> (&'static str, u16) {
+    pub(crate) fn port(self, kafka: &Object) -> (&'static str, u16) {
         (self.name, self.listener(kafka).port)
     }
 
     /// Whether the annotation [`OPEN_PORTS`] names it.
-    pub fn is_open(self, kafka: &Object) -> bool {
+    pub(crate) fn is_open(self, kafka: &Object) -> bool {
         open_ports(kafka).any(|name| name == self.name)
     }
 
@@ -102,7 +102,7 @@ impl HttpService {
 ///
 /// # Errors
 /// A listener or a name that is invalid, or an admin port that the kubelet could not probe.
-pub fn check(kafka: &Object) -> Result<(), String> {
+pub(crate) fn check(kafka: &Object) -> Result<(), String> {
     for service in STANDARD.into_iter().chain(OPTIONAL).chain([ADMIN]) {
         service.declared(kafka)?;
     }
@@ -122,7 +122,7 @@ pub fn check(kafka: &Object) -> Result<(), String> {
 }
 
 /// Whether the admin port of a cluster may ask every client for a login. The users can also come from a variable.
-pub fn has_users(kafka: &Object) -> bool {
+pub(crate) fn has_users(kafka: &Object) -> bool {
     let variables = kafka.json["spec"]["kafka"]["template"]["kafkaContainer"]["env"].as_array();
     [
         "klamm.http.users",
@@ -142,7 +142,7 @@ pub fn has_users(kafka: &Object) -> bool {
 }
 
 /// Whether a port has TLS with the broker's own certificate, which the cluster's authority has signed.
-pub fn use_broker_certificate(kafka: &Object) -> bool {
+pub(crate) fn use_broker_certificate(kafka: &Object) -> bool {
     let has_tls = |name: &String| {
         let listeners = parse_listeners(&setting(kafka, name).unwrap_or_default());
         listeners.is_ok_and(|listeners| listeners.iter().any(|listener| listener.tls))
@@ -154,7 +154,7 @@ pub fn use_broker_certificate(kafka: &Object) -> bool {
 
 /// The value of [`ADMIN_LISTENERS`] with the [`METRICS_PORT`]. That port also serves the console, so it has the scheme
 /// of the admin port, unless it is declared.
-pub fn with_metrics_port(kafka: &Object) -> String {
+pub(crate) fn with_metrics_port(kafka: &Object) -> String {
     let admin = ADMIN.listener(kafka);
     let mut listeners = ADMIN.declared(kafka).unwrap_or_default();
     if listeners.is_empty() {

@@ -19,26 +19,26 @@ use crate::{placement, restarts};
 
 /// The ports between controllers and between brokers. Both require a certificate from the cluster's own
 /// authority.
-pub const CONTROLLER_PORT: u16 = 9090;
+pub(crate) const CONTROLLER_PORT: u16 = 9090;
 /// The port to which brokers and this operator connect.
-pub const BROKERS_PORT: u16 = 9091;
+pub(crate) const BROKERS_PORT: u16 = 9091;
 
 /// The annotation on StatefulSets and disks with the ids of the voters, separated by commas. They are fixed once a
 /// cluster has several brokers.
-pub const VOTERS: &str = "klamm/voters";
+pub(crate) const VOTERS: &str = "klamm/voters";
 const VOTERS_MAX: usize = 3;
 
 /// The distance between the first node ids of two pools, unless they have their ids from Strimzi.
 const POOL_IDS: i32 = 100;
 
 /// The user name under which brokers connect to each other.
-pub const NODE_USER: &str = "klamm-broker";
+pub(crate) const NODE_USER: &str = "klamm-broker";
 /// The user name under which the operator connects.
-pub const OPERATOR_USER: &str = "klamm-operator";
+pub(crate) const OPERATOR_USER: &str = "klamm-operator";
 
 /// One broker.
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(crate) struct Node {
     /// Its id.
     pub id: i32,
     /// Its pool.
@@ -50,7 +50,7 @@ pub struct Node {
 }
 
 /// A cluster as it is laid out.
-pub struct ClusterLayout<'a> {
+pub(crate) struct ClusterLayout<'a> {
     /// The object that declares it.
     pub kafka: &'a Object,
     /// The Kubernetes cluster around it.
@@ -86,7 +86,7 @@ impl<'a> ClusterLayout<'a> {
     ///
     /// # Errors
     /// An invalid template, or pools that do not fit the node ids that the cluster has.
-    pub fn new(
+    pub(crate) fn new(
         plan: &mut Plan,
         context: &'a Context,
         observed: &ObservedState,
@@ -187,12 +187,12 @@ impl<'a> ClusterLayout<'a> {
     }
 
     /// Whether Strimzi's brokers still have the Services and Secrets of the cluster.
-    pub fn is_beside_strimzi(&self) -> bool {
+    pub(crate) fn is_beside_strimzi(&self) -> bool {
         self.stage.is_some_and(|stage| stage != HandoverStage::Done)
     }
 
     /// The value of the annotation [`VOTERS`].
-    pub fn voters(&self) -> String {
+    pub(crate) fn voters(&self) -> String {
         let voters = self.nodes.iter().filter(|node| node.votes);
         let ids: Vec<String> = voters.map(|node| node.id.to_string()).collect();
         ids.join(",")
@@ -200,7 +200,7 @@ impl<'a> ClusterLayout<'a> {
 
     /// The StatefulSet of a broker that runs alone, until it has restarted as one of several voters. New pods have to
     /// wait for that: they are not ready before, and no broker restarts while another is not ready.
-    pub fn growing_alone<'s>(&self, observed: &'s ObservedState) -> Option<&'s Object> {
+    pub(crate) fn growing_alone<'s>(&self, observed: &'s ObservedState) -> Option<&'s Object> {
         let running: Vec<&Object> = observed
             .pools()
             .filter(|pods| pods.json["spec"]["replicas"] != 0)
@@ -212,17 +212,17 @@ impl<'a> ClusterLayout<'a> {
     }
 
     /// The name that its pods, disks and inner objects begin with: that of the `Kafka`, unless Strimzi has used it.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.stem
     }
 
     /// The names that its three usual Services begin with. A cluster from Strimzi has them twice.
-    pub fn service_stems(&self) -> BTreeSet<&str> {
+    pub(crate) fn service_stems(&self) -> BTreeSet<&str> {
         [self.name(), &self.kafka.id.name].into()
     }
 
     /// The name of a pod as others reach it.
-    pub fn host(&self, pod: &str) -> String {
+    pub(crate) fn host(&self, pod: &str) -> String {
         format!(
             "{pod}.{}-kafka-brokers.{}.svc",
             self.name(),
@@ -231,7 +231,7 @@ impl<'a> ClusterLayout<'a> {
     }
 
     /// The names and numbers of the HTTP ports that no listener may have.
-    pub fn http_ports(&self) -> Vec<(&'static str, u16)> {
+    pub(crate) fn http_ports(&self) -> Vec<(&'static str, u16)> {
         let services = http_ports::STANDARD.into_iter().chain([http_ports::ADMIN]);
         let mut ports: Vec<_> = services.map(|service| service.port(self.kafka)).collect();
         if self.has_metrics_port() && ports.iter().all(|(_, port)| *port != METRICS_PORT.1) {
@@ -241,7 +241,7 @@ impl<'a> ClusterLayout<'a> {
     }
 
     /// The further parts for clients, unless a listener has the name or the number of their port.
-    pub fn optional_services(&self) -> impl Iterator<Item = HttpService> {
+    pub(crate) fn optional_services(&self) -> impl Iterator<Item = HttpService> {
         http_ports::OPTIONAL.into_iter().filter(|service| {
             let (name, port) = service.port(self.kafka);
             let mut listeners = self.declared.listeners.iter();
@@ -251,19 +251,19 @@ impl<'a> ClusterLayout<'a> {
 
     /// Whether the cluster has Strimzi's port for metrics. A `Kafka` that the operator made from Hikube's has it, as one
     /// that Cozystack made.
-    pub fn has_metrics_port(&self) -> bool {
+    pub(crate) fn has_metrics_port(&self) -> bool {
         !self.kafka.json["spec"]["kafka"]["metricsConfig"].is_null()
             || !self.kafka.json["spec"]["kafkaExporter"].is_null()
             || self.kafka.label(MANAGED_BY) == Some(OPERATOR)
     }
 
     /// Metadata of one of its objects.
-    pub fn metadata(&self, name: &str) -> ObjectMeta {
+    pub(crate) fn metadata(&self, name: &str) -> ObjectMeta {
         self.kafka.child(name, self.labels())
     }
 
     /// The labels of its objects.
-    pub fn labels(&self) -> Labels {
+    pub(crate) fn labels(&self) -> Labels {
         let mut all = self.selector();
         all.extend(labels(&[
             ("app.kubernetes.io/name", "kafka"),
@@ -276,7 +276,7 @@ impl<'a> ClusterLayout<'a> {
     }
 
     /// The labels that select its pods.
-    pub fn selector(&self) -> Labels {
+    pub(crate) fn selector(&self) -> Labels {
         labels(&[
             (CLUSTER, &self.kafka.id.name),
             ("strimzi.io/name", &format!("{}-kafka", self.name())),
@@ -291,7 +291,7 @@ fn pool_spec<'a>(observed: &'a ObservedState, kafka: &Object, pool: &Pool) -> Op
 }
 
 /// The StatefulSet of a pool, if it has one.
-pub fn running<'a>(observed: &'a ObservedState, kafka: &Object, pool: &Pool) -> Option<&'a Object> {
+pub(crate) fn running<'a>(observed: &'a ObservedState, kafka: &Object, pool: &Pool) -> Option<&'a Object> {
     let name = format!("{}-{}", handover::stem(observed, &kafka.id.name), pool.name);
     observed
         .objects

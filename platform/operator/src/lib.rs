@@ -22,7 +22,7 @@ mod connect;
 mod connector_secrets;
 mod connectors;
 mod custom_listeners;
-pub mod declared;
+mod declared;
 mod disks;
 mod evictions;
 pub mod fields;

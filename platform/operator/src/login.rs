@@ -34,13 +34,13 @@ const LOGIN: &str = "klamm/login";
 const PROVIDER: &str = "klamm-login";
 
 /// The Secret of a `Kafka`.
-pub fn secret_id(kafka: &Object) -> ObjectId {
+pub(crate) fn secret_id(kafka: &Object) -> ObjectId {
     let name = format!("{}-klamm-login", kafka.id.name);
     ObjectId::new(Kind::Secret, &kafka.id.namespace, &name)
 }
 
 /// The name of the Secret for Prometheus.
-pub fn metrics_secret_name(layout: &ClusterLayout) -> String {
+pub(crate) fn metrics_secret_name(layout: &ClusterLayout) -> String {
     format!("{}-kafka-metrics", layout.name())
 }
 
@@ -50,7 +50,7 @@ fn own_secret<'a>(observed: &'a ObservedState, kafka: &Object) -> Option<&'a Obj
 }
 
 /// The operator's password, once it has one.
-pub fn password(observed: &ObservedState, kafka: &Object) -> Option<String> {
+pub(crate) fn password(observed: &ObservedState, kafka: &Object) -> Option<String> {
     own_secret(observed, kafka)?.secret(PASSWORD)
 }
 
@@ -58,7 +58,7 @@ pub fn password(observed: &ObservedState, kafka: &Object) -> Option<String> {
 ///
 /// # Errors
 /// The first setting whose value is missing, or may not be read.
-pub fn copy_secrets(
+pub(crate) fn copy_secrets(
     observed: &ObservedState,
     kafka: &Object,
     settings: &mut BTreeMap<String, String>,
@@ -73,7 +73,7 @@ pub fn copy_secrets(
 }
 
 /// Plans the Secret. Returns whether it has its content already.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     observed: &ObservedState,
     layout: &ClusterLayout,
@@ -109,7 +109,7 @@ pub fn plan(
 }
 
 /// Gives the brokers the Secret.
-pub fn add(observed: &ObservedState, kafka: &Object, pods: &mut PodTemplateSpec) {
+pub(crate) fn add(observed: &ObservedState, kafka: &Object, pods: &mut PodTemplateSpec) {
     let volume = pods::secret_volume("klamm-login", secret_id(kafka).name);
     pods::attach(
         pods,

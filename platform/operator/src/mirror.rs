@@ -30,7 +30,7 @@ const ACCEPT_MISSING: &str = "klamm/accept-missing";
 const ALWAYS_ACCEPTED: &str = "schemas,acls,quotas,users";
 
 /// Removes the objects of other stages.
-pub fn clear(plan: &mut Plan, observed: &ObservedState, kafka: &ObjectId, stage: HandoverStage) {
+pub(crate) fn clear(plan: &mut Plan, observed: &ObservedState, kafka: &ObjectId, stage: HandoverStage) {
     let copies = matches!(stage, HandoverStage::Mirroring | HandoverStage::Switching);
     for (kind, job, is_wanted) in [
         (Kind::Pod, "mirror", stage == HandoverStage::Mirroring),
@@ -56,7 +56,7 @@ pub fn clear(plan: &mut Plan, observed: &ObservedState, kafka: &ObjectId, stage:
 }
 
 /// Plans the copy for a cluster whose new brokers are ready. Returns its status.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     observed: &ObservedState,
     layout: &ClusterLayout,

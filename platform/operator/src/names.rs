@@ -32,7 +32,7 @@ const SECRETS: [&str; 9] = [
 ///
 /// # Errors
 /// The first that cannot be used, with the reason.
-pub fn check_cluster(layout: &ClusterLayout) -> Result<(), String> {
+pub(crate) fn check_cluster(layout: &ClusterLayout) -> Result<(), String> {
     http_ports::check(layout.kafka)?;
     let own = [
         ("replication", BROKERS_PORT),
@@ -93,7 +93,7 @@ pub fn check_cluster(layout: &ClusterLayout) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason why it would have no pods.
-pub fn check_stateful_set(name: &str) -> Result<(), String> {
+pub(crate) fn check_stateful_set(name: &str) -> Result<(), String> {
     check("StatefulSet", name, STATEFUL_SET_MAX)
 }
 
@@ -101,7 +101,7 @@ pub fn check_stateful_set(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// If the user would have the rights of the brokers, or a Secret of the cluster.
-pub fn check_user(name: &str, cluster: &str) -> Result<(), String> {
+pub(crate) fn check_user(name: &str, cluster: &str) -> Result<(), String> {
     let is_secret = name.strip_prefix(cluster).is_some_and(|suffix| {
         SECRETS.contains(&suffix)
             || suffix

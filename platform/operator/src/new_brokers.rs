@@ -18,7 +18,7 @@ use crate::placement;
 use crate::plan::{ObservedState, Plan};
 
 /// The annotation of a `Kafka` of either kind that turns this off, with the value `false`.
-pub const BALANCE_NEW_BROKERS: &str = "klamm/balance-new-brokers";
+pub(crate) const BALANCE_NEW_BROKERS: &str = "klamm/balance-new-brokers";
 
 /// The annotation of a StatefulSet with the brokers that wait for their share.
 const NEW_BROKERS: &str = "klamm/new-brokers";
@@ -39,7 +39,7 @@ fn waiting(pool: &Object) -> BTreeSet<i32> {
 }
 
 /// Lists the new brokers in a desired StatefulSet. The first brokers of a cluster are not new.
-pub fn annotate(observed: &ObservedState, kafka: &Object, desired: &mut Object) {
+pub(crate) fn annotate(observed: &ObservedState, kafka: &Object, desired: &mut Object) {
     if !is_enabled(kafka) || observed.pools().next().is_none() {
         return;
     }
@@ -54,7 +54,7 @@ pub fn annotate(observed: &ObservedState, kafka: &Object, desired: &mut Object) 
 }
 
 /// Plans the next moves in a cluster whose brokers are ready. Returns why the new brokers lack their share, if they do.
-pub fn plan(plan: &mut Plan, observed: &ObservedState, kafka: &Object) -> Option<String> {
+pub(crate) fn plan(plan: &mut Plan, observed: &ObservedState, kafka: &Object) -> Option<String> {
     let ids: BTreeSet<i32> = observed.pools().flat_map(waiting).collect();
     if is_enabled(kafka) && !ids.is_empty() {
         let Some(reported) = &observed.inside else {

@@ -16,7 +16,7 @@ use crate::plan::ObservedState;
 use crate::secrets::matching_texts;
 
 /// The class in the JAAS configurations of OAUTHBEARER.
-pub const LOGIN_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
+pub(crate) const LOGIN_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
 /// With this handler, a broker follows the options, whatever settings of Kafka's own it gets from a template's variables.
 const HANDLER: &str = "io.strimzi.kafka.oauth.server.JaasServerOauthValidatorCallbackHandler";
 
@@ -89,7 +89,7 @@ fn declared(kafka: &Object) -> impl Iterator<Item = Result<OAuthListener<'_>, St
 }
 
 /// The Secrets that the OAuth listeners of a `Kafka` name.
-pub fn user_secrets(kafka: &Object) -> Vec<ObjectId> {
+pub(crate) fn user_secrets(kafka: &Object) -> Vec<ObjectId> {
     let mut ids = Vec::new();
     for listener in declared(kafka).flatten() {
         let spec = &listener.spec;
@@ -103,7 +103,7 @@ pub fn user_secrets(kafka: &Object) -> Vec<ObjectId> {
 ///
 /// # Errors
 /// An invalid listener, or an entry of a Secret that is missing. The brokers then keep their present settings.
-pub fn check(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
+pub(crate) fn check(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
     for listener in declared(kafka) {
         let listener = listener?;
         let checked = listener
@@ -116,7 +116,7 @@ pub fn check(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
 }
 
 /// The settings of the listener with this name; none unless it is a valid OAuth listener.
-pub fn settings(kafka: &Object, name: &str) -> Vec<(String, String)> {
+pub(crate) fn settings(kafka: &Object, name: &str) -> Vec<(String, String)> {
     let Some(listener) = declared(kafka).flatten().find(|listener| listener.name == name) else {
         return Vec::new();
     };
@@ -137,7 +137,7 @@ pub fn settings(kafka: &Object, name: &str) -> Vec<(String, String)> {
 }
 
 /// The files with the authorities of the providers, by their names in the ConfigMap with the settings.
-pub fn authority_files(observed: &ObservedState, kafka: &Object) -> Vec<(String, String)> {
+pub(crate) fn authority_files(observed: &ObservedState, kafka: &Object) -> Vec<(String, String)> {
     let files = declared(kafka).flatten().filter_map(|listener| {
         let authorities = listener.authorities(observed).ok()?;
         (!authorities.is_empty()).then(|| (listener.authority_file(), authorities))
@@ -146,7 +146,7 @@ pub fn authority_files(observed: &ObservedState, kafka: &Object) -> Vec<(String,
 }
 
 /// Whether a JAAS option is one that a field becomes.
-pub fn is_option_of_field(name: &str) -> bool {
+pub(crate) fn is_option_of_field(name: &str) -> bool {
     OPTIONS.iter().any(|(_, option)| *option == name)
 }
 
@@ -155,7 +155,7 @@ pub fn is_option_of_field(name: &str) -> bool {
 ///
 /// # Errors
 /// The first option that is missing, invalid or not supported.
-pub fn check_options(entry: &JaasEntry, name: fn(&'static str) -> &'static str) -> Result<(), String> {
+pub(crate) fn check_options(entry: &JaasEntry, name: fn(&'static str) -> &'static str) -> Result<(), String> {
     const INTROSPECTION: &str = "oauth.introspection.endpoint.uri";
     const IS_JWT: &str = "oauth.access.token.is.jwt";
     // Only the broker knows the value of a placeholder.

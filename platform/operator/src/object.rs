@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// The label that names an object's cluster, as Strimzi's users write it.
-pub const CLUSTER: &str = "strimzi.io/cluster";
+pub(crate) const CLUSTER: &str = "strimzi.io/cluster";
 
 /// The label by which the operator recognises the objects that it created.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -400,7 +400,7 @@ pub(crate) fn to_kafka_strings(
 }
 
 /// Free-form settings as text: users write numbers and booleans with or without quotes.
-pub fn as_texts(settings: &BTreeMap<String, Value>) -> BTreeMap<String, String> {
+pub(crate) fn as_texts(settings: &BTreeMap<String, Value>) -> BTreeMap<String, String> {
     settings
         .iter()
         .map(|(name, value)| (name.clone(), to_text(value)))
@@ -439,7 +439,7 @@ pub fn covers(existing: &Value, desired: &Value) -> bool {
 }
 
 /// The bytes of a quantity such as `10Gi` or `500M`; `None` if the text is not a quantity.
-pub fn bytes_of(quantity: &str) -> Option<u128> {
+pub(crate) fn bytes_of(quantity: &str) -> Option<u128> {
     let digits = quantity
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(quantity.len());

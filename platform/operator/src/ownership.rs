@@ -17,24 +17,24 @@ use crate::plan::Plan;
 const DECLARED: &str = "klamm/declared";
 
 /// The names of settings, ACLs, quotas or passwords.
-pub type DeclaredNames = BTreeSet<String>;
+pub(crate) type DeclaredNames = BTreeSet<String>;
 
 /// The list in an annotation; `None` if the object has none.
-pub fn read_list<T: DeserializeOwned + Ord>(object: &Object, annotation: &str) -> Option<BTreeSet<T>> {
+pub(crate) fn read_list<T: DeserializeOwned + Ord>(object: &Object, annotation: &str) -> Option<BTreeSet<T>> {
     serde_json::from_str(object.annotation(annotation)?).ok()
 }
 
 /// Whether an object has been served without a list: by Strimzi, or by release 0.4.0. Both kept the cluster exactly as
 /// the object declared it, so everything that is there now has been declared. An object that `kubectl replace` has
 /// stripped of its annotations counts too, or an ACL that the replacement has dropped would stay.
-pub fn is_inherited(object: &Object) -> bool {
+pub(crate) fn is_inherited(object: &Object) -> bool {
     let has_status = object.text("/status/topicId").or(object.text("/status/username"));
     read_list::<String>(object, DECLARED).is_none()
         && (has_status.is_some() || object.finalizers().contains(&FINALIZER))
 }
 
 /// Those of the `existing` names that an object declares or has declared.
-pub fn owned(object: &Object, existing: DeclaredNames) -> DeclaredNames {
+pub(crate) fn owned(object: &Object, existing: DeclaredNames) -> DeclaredNames {
     match is_inherited(object) {
         true => existing,
         false => &existing & &read_list(object, DECLARED).unwrap_or_default(),

@@ -25,7 +25,7 @@ use crate::plan::{Change, ObservedState, Plan, ReportedState, Step};
 const LEAVING_BROKERS: &str = "klamm/leaving-brokers";
 
 /// Whether partitions are moving, or will be once the plan is carried out.
-pub fn has_moves(plan: &Plan, reported: &ReportedState) -> bool {
+pub(crate) fn has_moves(plan: &Plan, reported: &ReportedState) -> bool {
     let is_move = |(_, step): &(ObjectId, Step)| matches!(step, Step::Change(Change::Move { .. }));
     reported.topics.values().any(|topic| topic.is_moving) || plan.steps.iter().any(is_move)
 }
@@ -34,7 +34,7 @@ pub fn has_moves(plan: &Plan, reported: &ReportedState) -> bool {
 ///
 /// # Errors
 /// Why nothing can move now.
-pub fn begin(
+pub(crate) fn begin(
     plan: &mut Plan,
     owner_id: &ObjectId,
     reported: &ReportedState,
@@ -67,7 +67,7 @@ pub fn begin(
 ///
 /// Both sets have only brokers with a pod. A broker without one keeps its mark even if it is declared again:
 /// otherwise nothing would unregister it if that declaration is withdrawn before its pod exists.
-pub fn drain(
+pub(crate) fn drain(
     plan: &mut Plan,
     observed: &ObservedState,
     kafka: &Object,
@@ -108,7 +108,11 @@ pub fn drain(
 }
 
 /// A warning about the first broker that stays, and that a user has drained.
-pub fn drained_by_user(observed: &ObservedState, kafka: &Object, staying: &BTreeSet<i32>) -> Option<String> {
+pub(crate) fn drained_by_user(
+    observed: &ObservedState,
+    kafka: &Object,
+    staying: &BTreeSet<i32>,
+) -> Option<String> {
     let listed: BTreeSet<i32> = read_list(kafka, LEAVING_BROKERS).unwrap_or_default();
     let drained = &observed.inside.as_ref()?.placement.drained;
     let id = drained.intersection(staying).find(|id| !listed.contains(id))?;
@@ -119,7 +123,7 @@ pub fn drained_by_user(observed: &ObservedState, kafka: &Object, staying: &BTree
 
 /// Unregisters the drained brokers that do not stay, which have to be empty, once their pods are gone. Returns the reason to
 /// wait, if any.
-pub fn unregister(
+pub(crate) fn unregister(
     plan: &mut Plan,
     observed: &ObservedState,
     owner_id: &ObjectId,

@@ -322,7 +322,12 @@ impl Plan {
 
     /// Plans to apply an object, unless it already has the desired content. Returns whether this content was applied
     /// before.
-    pub fn want(&mut self, observed: &ObservedState, owner_id: &ObjectId, mut desired: Object) -> bool {
+    pub(crate) fn want(
+        &mut self,
+        observed: &ObservedState,
+        owner_id: &ObjectId,
+        mut desired: Object,
+    ) -> bool {
         desired.json["metadata"]["annotations"][WANTED] = checksum(&desired.json).into();
         let existing = observed.objects.get(&desired.id);
         let is_applied =
@@ -339,7 +344,7 @@ impl Plan {
     }
 
     /// Changes an object, unless it has changed since it was seen.
-    pub fn patch(&mut self, owner_id: &ObjectId, object: &Object, mut change: Value) {
+    pub(crate) fn patch(&mut self, owner_id: &ObjectId, object: &Object, mut change: Value) {
         change["metadata"]["resourceVersion"] = object.version().into();
         self.add(owner_id, Step::Patch(object.id.clone(), change));
     }
@@ -364,7 +369,7 @@ impl ObservedState {
     }
 
     /// Removes the objects that were created on behalf of an object and are no longer wanted.
-    pub fn remove_others(
+    pub(crate) fn remove_others(
         &self,
         plan: &mut Plan,
         owner_id: &Object,

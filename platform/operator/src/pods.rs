@@ -23,7 +23,7 @@ use crate::templates::Template;
 const USER_ID: i64 = 1000;
 
 /// Pods that are alike, before the user's template is added.
-pub struct PodGroup<'a> {
+pub(crate) struct PodGroup<'a> {
     pub context: &'a Context,
     pub template: &'a Template,
     /// Their labels.
@@ -41,7 +41,11 @@ impl PodGroup<'_> {
     ///
     /// # Errors
     /// If the template has a volume that is not supported.
-    pub fn stateful_set(self, metadata: ObjectMeta, spec: StatefulSetSpec) -> Result<StatefulSet, String> {
+    pub(crate) fn stateful_set(
+        self,
+        metadata: ObjectMeta,
+        spec: StatefulSetSpec,
+    ) -> Result<StatefulSet, String> {
         let template = self.template;
         let of_pods = ObjectMeta {
             labels: Some(self.labels.clone()),
@@ -70,7 +74,7 @@ impl PodGroup<'_> {
     ///
     /// # Errors
     /// If the template has a volume that is not supported.
-    pub fn spec(mut self) -> Result<PodSpec, String> {
+    pub(crate) fn spec(mut self) -> Result<PodSpec, String> {
         let (pod, added) = (self.template.pod.clone(), self.template.container.clone());
         self.volumes.extend(pod.volumes);
         self.volumes.iter().try_for_each(check_volume)?;
@@ -142,7 +146,7 @@ fn check_volume(volume: &Volume) -> Result<(), String> {
 
 /// Keeps pods apart by a label of the Kubernetes nodes. Not a second spread constraint: the scheduler ignores all of
 /// those on a machine without the label.
-pub fn across(label: &str, peers: Labels) -> Affinity {
+pub(crate) fn across(label: &str, peers: Labels) -> Affinity {
     let apart = WeightedPodAffinityTerm {
         weight: 100,
         pod_affinity_term: PodAffinityTerm {
@@ -178,13 +182,13 @@ fn unprivileged(context: &Context) -> PodSecurityContext {
 
 /// `labels`, and Strimzi's label for a component, by which its alerts find the brokers. Only pods get it, since the labels
 /// of a StatefulSet's disks cannot be changed.
-pub fn of_component(mut labels: Labels, component: &str) -> Labels {
+pub(crate) fn of_component(mut labels: Labels, component: &str) -> Labels {
     labels.insert("strimzi.io/component-type".to_owned(), component.to_owned());
     labels
 }
 
 /// Selects the pods that have these labels.
-pub fn selecting(labels: Labels) -> LabelSelector {
+pub(crate) fn selecting(labels: Labels) -> LabelSelector {
     LabelSelector {
         match_labels: Some(labels),
         match_expressions: None,
@@ -195,7 +199,12 @@ pub fn selecting(labels: Labels) -> LabelSelector {
 ///
 /// # Errors
 /// If the declared probe is invalid.
-pub fn probe(port: &str, path: &str, failure_threshold: i32, declared: &Value) -> Result<Probe, String> {
+pub(crate) fn probe(
+    port: &str,
+    path: &str,
+    failure_threshold: i32,
+    declared: &Value,
+) -> Result<Probe, String> {
     let declared: Probe = parse("probe", declared)?;
     Ok(Probe {
         http_get: Some(HTTPGetAction {
@@ -215,7 +224,7 @@ pub fn probe(port: &str, path: &str, failure_threshold: i32, declared: &Value) -
 }
 
 /// The same probe for a port with or without TLS.
-pub fn with_scheme(mut probe: Probe, tls: bool) -> Probe {
+pub(crate) fn with_scheme(mut probe: Probe, tls: bool) -> Probe {
     if let Some(request) = probe.http_get.as_mut().filter(|_| tls) {
         request.scheme = Some("HTTPS".to_owned());
     }
@@ -223,7 +232,7 @@ pub fn with_scheme(mut probe: Probe, tls: bool) -> Probe {
 }
 
 /// A port of a container.
-pub fn port(name: &str, port: u16) -> ContainerPort {
+pub(crate) fn port(name: &str, port: u16) -> ContainerPort {
     ContainerPort {
         name: Some(name.to_owned()),
         container_port: port.into(),
@@ -233,7 +242,7 @@ pub fn port(name: &str, port: u16) -> ContainerPort {
 }
 
 /// A variable with a field of its pod.
-pub fn field(name: &str, path: &str) -> EnvVar {
+pub(crate) fn field(name: &str, path: &str) -> EnvVar {
     let field = ObjectFieldSelector {
         field_path: path.to_owned(),
         api_version: None,
@@ -249,7 +258,7 @@ pub fn field(name: &str, path: &str) -> EnvVar {
 }
 
 /// A volume with the files of a Secret.
-pub fn secret_volume(name: &str, secret: String) -> Volume {
+pub(crate) fn secret_volume(name: &str, secret: String) -> Volume {
     Volume {
         name: name.to_owned(),
         secret: Some(SecretVolumeSource {
@@ -261,7 +270,7 @@ pub fn secret_volume(name: &str, secret: String) -> Volume {
 }
 
 /// Where a volume lies in a container.
-pub fn mount(name: &str, path: &str) -> VolumeMount {
+pub(crate) fn mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount {
         name: name.to_owned(),
         mount_path: path.to_owned(),
@@ -270,7 +279,7 @@ pub fn mount(name: &str, path: &str) -> VolumeMount {
 }
 
 /// Mounts a volume in the container of a pod, and sets the variable by which the program finds it.
-pub fn attach(pods: &mut PodTemplateSpec, volume: Volume, path: &str, variable: &str, value: &str) {
+pub(crate) fn attach(pods: &mut PodTemplateSpec, volume: Volume, path: &str, variable: &str, value: &str) {
     let pod = pods.spec.get_or_insert_default();
     for container in &mut pod.containers {
         let mounts = container.volume_mounts.get_or_insert_default();
@@ -281,7 +290,7 @@ pub fn attach(pods: &mut PodTemplateSpec, volume: Volume, path: &str, variable: 
 }
 
 /// Sets a variable in the container of a pod, in place of a declared one.
-pub fn set_variable(pods: &mut PodTemplateSpec, variable: &str, value: &str) {
+pub(crate) fn set_variable(pods: &mut PodTemplateSpec, variable: &str, value: &str) {
     for container in &mut pods.spec.get_or_insert_default().containers {
         let variables = container.env.get_or_insert_default();
         variables.retain(|declared| declared.name != variable);
@@ -295,7 +304,7 @@ pub fn set_variable(pods: &mut PodTemplateSpec, variable: &str, value: &str) {
 
 /// A PodDisruptionBudget under which Kubernetes evicts one of the selected pods at a time, unless the template has
 /// another number.
-pub fn budget(metadata: ObjectMeta, selector: Labels, template: &Template) -> PodDisruptionBudget {
+pub(crate) fn budget(metadata: ObjectMeta, selector: Labels, template: &Template) -> PodDisruptionBudget {
     let requested = &template.pod_disruption_budget;
     PodDisruptionBudget {
         metadata: requested.metadata.onto(metadata),
@@ -309,7 +318,7 @@ pub fn budget(metadata: ObjectMeta, selector: Labels, template: &Template) -> Po
 }
 
 /// Formats settings as in `server.properties`.
-pub fn as_properties(settings: &BTreeMap<String, String>) -> String {
+pub(crate) fn as_properties(settings: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in settings {
         let value = value.replace('\\', "\\\\").replace('\n', "\\n");

@@ -16,7 +16,7 @@ use crate::plan::ObservedState;
 use crate::pods::selecting;
 
 /// The policy of a cluster's brokers.
-pub fn broker_policy(layout: &ClusterLayout, observed: &ObservedState) -> NetworkPolicy {
+pub(crate) fn broker_policy(layout: &ClusterLayout, observed: &ObservedState) -> NetworkPolicy {
     let listeners = &layout.declared.listeners;
     let own = own(layout.selector());
     let mut inner = own.to_vec();
@@ -53,7 +53,7 @@ pub fn broker_policy(layout: &ClusterLayout, observed: &ObservedState) -> Networ
 }
 
 /// A policy that admits the pod which copies a cluster's records to Strimzi's brokers.
-pub fn mirror_policy(metadata: ObjectMeta, cluster: &str) -> NetworkPolicy {
+pub(crate) fn mirror_policy(metadata: ObjectMeta, cluster: &str) -> NetworkPolicy {
     let brokers = labels(&[
         (CLUSTER, cluster),
         ("strimzi.io/name", &format!("{cluster}-kafka")),
@@ -66,7 +66,7 @@ pub fn mirror_policy(metadata: ObjectMeta, cluster: &str) -> NetworkPolicy {
 }
 
 /// A policy by which only the selected pods themselves and the operator reach their port.
-pub fn closed(metadata: ObjectMeta, selector: Labels, port: u16) -> NetworkPolicy {
+pub(crate) fn closed(metadata: ObjectMeta, selector: Labels, port: u16) -> NetworkPolicy {
     policy(metadata, selector.clone(), vec![rule(&[port], &own(selector))])
 }
 

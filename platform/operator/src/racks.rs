@@ -20,7 +20,7 @@ use crate::pods;
 use crate::templates::Template;
 
 /// The annotation on a pod with its rack.
-pub const RACK: &str = "klamm/rack";
+pub(crate) const RACK: &str = "klamm/rack";
 /// The annotation on a pod with the name of the label that its rack comes from.
 const LABEL: &str = "klamm/rack-label";
 /// Where the init container sees the rack.
@@ -38,7 +38,11 @@ struct Spec {
 ///
 /// # Errors
 /// If the declaration is invalid.
-pub fn add(layout: &ClusterLayout, template: &Template, pods: &mut PodTemplateSpec) -> Result<(), String> {
+pub(crate) fn add(
+    layout: &ClusterLayout,
+    template: &Template,
+    pods: &mut PodTemplateSpec,
+) -> Result<(), String> {
     let declared = &layout.kafka.json["spec"]["kafka"]["rack"];
     let (false, Some(pod)) = (declared.is_null(), &mut pods.spec) else {
         return Ok(());
@@ -166,7 +170,7 @@ fn await_annotation(pod: &mut PodSpec) -> String {
 }
 
 /// The pods that wait for their rack, each with the name of its Kubernetes node and of the label.
-pub fn waiting(observed: &ObservedState) -> impl Iterator<Item = (&Object, &str, &str)> {
+pub(crate) fn waiting(observed: &ObservedState) -> impl Iterator<Item = (&Object, &str, &str)> {
     let pods = observed
         .of(Kind::Pod)
         .filter(|pod| pod.annotation(RACK).is_none() && !pod.is_leaving());
@@ -174,7 +178,7 @@ pub fn waiting(observed: &ObservedState) -> impl Iterator<Item = (&Object, &str,
 }
 
 /// Gives pods their racks. Returns the reason why one gets none, if any.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     context: &Context,
     observed: &ObservedState,
@@ -203,7 +207,7 @@ pub fn plan(
 }
 
 /// A warning if the loss of one rack would cost the quorum, although there are racks for all voters.
-pub fn voter_rack_warning(observed: &ObservedState, layout: &ClusterLayout) -> Option<String> {
+pub(crate) fn voter_rack_warning(observed: &ObservedState, layout: &ClusterLayout) -> Option<String> {
     let (mut voters, mut racks) = (BTreeMap::<&str, usize>::new(), BTreeSet::new());
     for node in &layout.nodes {
         let pod = observed

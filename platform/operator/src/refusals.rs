@@ -11,19 +11,19 @@ use crate::object::{FINALIZER, Kind, Object};
 use crate::plan::ObservedState;
 
 /// The reason of the warning about a field that an object already runs with.
-pub const IGNORED_FIELD: &str = "IgnoredField";
+pub(crate) const IGNORED_FIELD: &str = "IgnoredField";
 
 /// The reason of the condition `Ready` in an object that is refused for its fields.
-pub const REFUSED: &str = "Refused";
+pub(crate) const REFUSED: &str = "Refused";
 
 /// The reason of that condition with any other obstacle. Release 0.5.0 gave it for refused fields too.
-pub const NOT_SERVED: &str = "NotServed";
+pub(crate) const NOT_SERVED: &str = "NotServed";
 
 /// Follows a refusal whose field the object no longer shows.
 const DROPPED: &str = " (Kubernetes has dropped it since: apply a changed spec)";
 
 /// What the fields of an object mean for it.
-pub struct FieldVerdict {
+pub(crate) struct FieldVerdict {
     /// Why it is refused, if it is.
     pub refusal: Option<String>,
     /// A sentence for each field that it already runs with.
@@ -33,7 +33,7 @@ pub struct FieldVerdict {
 }
 
 impl FieldVerdict {
-    pub fn of(observed: &ObservedState, object: &Object) -> FieldVerdict {
+    pub(crate) fn of(observed: &ObservedState, object: &Object) -> FieldVerdict {
         let report = FieldReport::of(object);
         let is_running = runs_as_declared(observed, object, report.faults.is_empty());
         let findings = [report.unsupported, report.faults].concat();
@@ -55,7 +55,7 @@ impl FieldVerdict {
 }
 
 /// Why an object is refused for its fields, if it is.
-pub fn refusal(observed: &ObservedState, object: &Object) -> Option<String> {
+pub(crate) fn refusal(observed: &ObservedState, object: &Object) -> Option<String> {
     FieldVerdict::of(observed, object).refusal
 }
 

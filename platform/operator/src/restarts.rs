@@ -36,7 +36,7 @@ struct BrokerPod<'a> {
 /// Gives a StatefulSet the strategy `OnDelete`. Returns whether it has that already.
 ///
 /// An apply cannot do this: it would leave the API server's default for `rollingUpdate`, and be refused.
-pub fn take_over(plan: &mut Plan, owner_id: &ObjectId, pool: &Object) -> bool {
+pub(crate) fn take_over(plan: &mut Plan, owner_id: &ObjectId, pool: &Object) -> bool {
     let is_ours = pool.text("/spec/updateStrategy/type") == Some("OnDelete");
     if !is_ours {
         let strategy = json!({ "type": "OnDelete", "rollingUpdate": null });
@@ -46,7 +46,7 @@ pub fn take_over(plan: &mut Plan, owner_id: &ObjectId, pool: &Object) -> bool {
 }
 
 /// Whether a pod of this StatefulSet has yet to restart, or may have to.
-pub fn is_due(observed: &ObservedState, pool: &Object) -> bool {
+pub(crate) fn is_due(observed: &ObservedState, pool: &Object) -> bool {
     !is_observed(pool) || members(observed, pool).any(|member| member.is_outdated())
 }
 
@@ -55,7 +55,7 @@ pub fn is_due(observed: &ObservedState, pool: &Object) -> bool {
 /// A broker that falls behind stays ready, so each is asked: see [`Context::sync`]. `behind` has further brokers that the
 /// cluster reports as not in sync. It is `None` if the cluster does not respond. The pods in `observed`, and their
 /// responses, must be no older than the last deletion of one.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     context: &Context,
     observed: &ObservedState,

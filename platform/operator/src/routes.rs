@@ -8,7 +8,7 @@ use crate::object::{Kind, MANAGED_BY, OPERATOR, Object, ObjectId};
 use crate::plan::{ObservedState, Plan, Step};
 
 /// Gives a cluster its routes, and no others.
-pub fn plan(plan: &mut Plan, observed: &ObservedState, layout: &ClusterLayout) {
+pub(crate) fn plan(plan: &mut Plan, observed: &ObservedState, layout: &ClusterLayout) {
     // Strimzi's routes have the same names, and serve the clients until the switch.
     if layout.context.routes_error.is_some() || layout.is_beside_strimzi() {
         return;
@@ -33,7 +33,7 @@ pub fn plan(plan: &mut Plan, observed: &ObservedState, layout: &ClusterLayout) {
 }
 
 /// Why clients cannot use a route yet, if that is so.
-pub fn unready_reason(observed: &ObservedState, layout: &ClusterLayout) -> Option<String> {
+pub(crate) fn unready_reason(observed: &ObservedState, layout: &ClusterLayout) -> Option<String> {
     let mut routed = layout
         .endpoints()
         .filter(|endpoint| endpoint.listener.is_routed());

@@ -29,7 +29,7 @@ const VARIABLES_PROVIDER: &str = "strimzienv";
 const HASH_BYTES: usize = 12;
 
 /// Copied values, by the names of their files.
-pub type SecretFiles = BTreeMap<String, String>;
+pub(crate) type SecretFiles = BTreeMap<String, String>;
 
 /// The parts of a placeholder.
 struct SecretReference<'a> {
@@ -39,7 +39,7 @@ struct SecretReference<'a> {
 }
 
 /// The placeholders in the settings of one namespace.
-pub struct SecretReferences<'a> {
+pub(crate) struct SecretReferences<'a> {
     namespace: &'a str,
     /// The settings that declare config providers.
     providers: &'a Value,
@@ -47,7 +47,7 @@ pub struct SecretReferences<'a> {
 
 impl<'a> SecretReferences<'a> {
     /// Those in the settings of a `Kafka`.
-    pub fn of_brokers(kafka: &'a Object) -> SecretReferences<'a> {
+    pub(crate) fn of_brokers(kafka: &'a Object) -> SecretReferences<'a> {
         SecretReferences {
             namespace: &kafka.id.namespace,
             providers: &kafka.json["spec"]["kafka"]["config"],
@@ -55,7 +55,7 @@ impl<'a> SecretReferences<'a> {
     }
 
     /// Those in the connectors of a `KafkaConnect` or a `Kafka`, and in the login of a `KafkaConnect` or a `KafkaBridge`.
-    pub fn of_connectors(home: &'a Object) -> SecretReferences<'a> {
+    pub(crate) fn of_connectors(home: &'a Object) -> SecretReferences<'a> {
         SecretReferences {
             namespace: &home.id.namespace,
             providers: &home.json["spec"]["config"],
@@ -63,7 +63,7 @@ impl<'a> SecretReferences<'a> {
     }
 
     /// The Secrets that the free-form settings of an object name.
-    pub fn secrets(&self, settings: &Value) -> Vec<ObjectId> {
+    pub(crate) fn secrets(&self, settings: &Value) -> Vec<ObjectId> {
         let mut ids = Vec::new();
         for (_, value) in settings.as_object().into_iter().flatten() {
             // A list is joined later, and its JSON has the same placeholders. `copy` reports the errors.
@@ -79,7 +79,7 @@ impl<'a> SecretReferences<'a> {
     ///
     /// # Errors
     /// The first setting whose value is missing, or may not be read.
-    pub fn copy(
+    pub(crate) fn copy(
         &self,
         observed: &ObservedState,
         settings: &mut BTreeMap<String, String>,
@@ -100,7 +100,7 @@ impl<'a> SecretReferences<'a> {
     ///
     /// # Errors
     /// The first setting whose value is missing, or may not be read.
-    pub fn insert_values(
+    pub(crate) fn insert_values(
         &self,
         observed: &ObservedState,
         settings: &mut BTreeMap<String, String>,
@@ -210,7 +210,7 @@ fn is_reserved(secret: &Object) -> bool {
 }
 
 /// Declares a config provider of Kafka in some settings. `class` is without its package.
-pub fn add_provider(settings: &mut BTreeMap<String, String>, name: &str, class: &str) {
+pub(crate) fn add_provider(settings: &mut BTreeMap<String, String>, name: &str, class: &str) {
     let providers = settings.entry("config.providers".to_owned()).or_default();
     if !providers.is_empty() {
         providers.push(',');
@@ -223,7 +223,7 @@ pub fn add_provider(settings: &mut BTreeMap<String, String>, name: &str, class: 
 }
 
 /// Declares the [`VARIABLES_PROVIDER`], if one of the settings uses it.
-pub fn add_variables_provider(settings: &mut BTreeMap<String, String>) {
+pub(crate) fn add_variables_provider(settings: &mut BTreeMap<String, String>) {
     let is_used = settings
         .values()
         .any(|value| value.contains(&format!("${{{VARIABLES_PROVIDER}:")));
@@ -233,7 +233,7 @@ pub fn add_variables_provider(settings: &mut BTreeMap<String, String>) {
 }
 
 /// Whether a file has a value from the Secret of this name.
-pub fn is_copy_of(file: &str, secret: &str) -> bool {
+pub(crate) fn is_copy_of(file: &str, secret: &str) -> bool {
     file.rsplit_once('.')
         .is_some_and(|(start, _)| start == format!("{secret:.100}"))
 }
@@ -244,7 +244,7 @@ fn file_name(secret: &Object, key: &str, text: &str) -> String {
 
 /// A text that changes with an entry of a Secret. Users that may not read the Secret lack its id, so they cannot test
 /// guesses of the value against it.
-pub fn fingerprint(secret: &Object, key: &str, text: &str) -> String {
+pub(crate) fn fingerprint(secret: &Object, key: &str, text: &str) -> String {
     let salted = json!([secret.json["metadata"]["uid"], key, text]).to_string();
     BASE64.encode(&digest(&SHA256, salted.as_bytes()).as_ref()[..HASH_BYTES])
 }

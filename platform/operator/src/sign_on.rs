@@ -13,7 +13,7 @@ const REQUIRED: [&str; 2] = ["klamm.console.oidc.client.id", "klamm.console.url"
 ///
 /// # Errors
 /// The setting that is missing.
-pub fn check(kafka: &Object) -> Result<(), String> {
+pub(crate) fn check(kafka: &Object) -> Result<(), String> {
     match REQUIRED.into_iter().find(|name| !has_setting(kafka, name)) {
         Some(name) if has_setting(kafka, ISSUER) => Err(format!("kafka.config: {ISSUER} needs {name}")),
         _ => Ok(()),
@@ -22,7 +22,7 @@ pub fn check(kafka: &Object) -> Result<(), String> {
 
 /// The name and the number of the console's port, if a Service needs it. The provider returns a browser to one
 /// address, so an Ingress has to lead from there to the brokers.
-pub fn service_port(kafka: &Object) -> Option<(&'static str, u16)> {
+pub(crate) fn service_port(kafka: &Object) -> Option<(&'static str, u16)> {
     has_setting(kafka, ISSUER).then(|| ADMIN.port(kafka))
 }
 

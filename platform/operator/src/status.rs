@@ -36,14 +36,14 @@ pub struct Warning {
 }
 
 /// The reason of the warning about a listener that clients outside of Kubernetes can use without a login.
-pub const NO_AUTHENTICATION: &str = "NoAuthentication";
+pub(crate) const NO_AUTHENTICATION: &str = "NoAuthentication";
 
 /// The reason of warnings that change nothing for clients. They give no event.
 const NOT_APPLIED: &str = "NotApplied";
 
 impl Warning {
     /// A warning about a field that has no effect.
-    pub fn not_applied(message: String) -> Warning {
+    pub(crate) fn not_applied(message: String) -> Warning {
         let reason = NOT_APPLIED.to_owned();
         Warning { reason, message }
     }
@@ -191,7 +191,7 @@ impl Plan {
 
     /// Removes the operator's finalizer from `object`. Strimzi's finalizer is removed too: it stands for the same work,
     /// and its operator is gone.
-    pub fn release(&mut self, object: &Object) {
+    pub(crate) fn release(&mut self, object: &Object) {
         let names = object.finalizers();
         let others = names
             .iter()
@@ -218,7 +218,7 @@ fn remove_stale_fields(desired: &mut Value, reported: &Value) {
 }
 
 /// A time as Kubernetes writes it.
-pub fn timestamp(ms: i64) -> String {
+pub(crate) fn timestamp(ms: i64) -> String {
     let time = Timestamp::from_millisecond(ms).unwrap_or_default();
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

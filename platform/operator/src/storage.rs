@@ -26,10 +26,10 @@ const CLOUDS: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 const RESTORE: &str = "KLAMM_RESTORE";
 
 /// Follows the name of a `Kafka` in that of its Secret.
-pub const SECRET_SUFFIX: &str = "-kafka-storage";
+pub(crate) const SECRET_SUFFIX: &str = "-kafka-storage";
 
 /// The Secret of a `Kafka`, which need not exist.
-pub fn user_secret(kafka: &Object) -> ObjectId {
+pub(crate) fn user_secret(kafka: &Object) -> ObjectId {
     let name = format!("{}{SECRET_SUFFIX}", kafka.id.name);
     ObjectId::new(Kind::Secret, &kafka.id.namespace, &name)
 }
@@ -39,7 +39,7 @@ pub fn user_secret(kafka: &Object) -> ObjectId {
 /// A Secret that is missing from the observed state changes nothing: it may only have been unreadable, and brokers that
 /// restarted without their bucket could not serve the records in it. The variables are optional, so a pod still starts
 /// without it.
-pub fn add(observed: &ObservedState, kafka: &Object, pods: &mut PodTemplateSpec) {
+pub(crate) fn add(observed: &ObservedState, kafka: &Object, pods: &mut PodTemplateSpec) {
     let id = user_secret(kafka);
     let found = observed
         .objects
@@ -62,7 +62,7 @@ pub fn add(observed: &ObservedState, kafka: &Object, pods: &mut PodTemplateSpec)
 }
 
 /// Warns of entries that are ignored, and of a Secret that the brokers use and that is gone.
-pub fn warning(observed: &ObservedState, kafka: &Object) -> Option<Warning> {
+pub(crate) fn warning(observed: &ObservedState, kafka: &Object) -> Option<Warning> {
     let id = user_secret(kafka);
     let problem = match observed.objects.get(&id) {
         Some(secret) => {

@@ -18,7 +18,7 @@ use crate::plan::Plan;
 /// The templates of all kinds. Connect's have other names for some.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Template {
+pub(crate) struct Template {
     pub pod: Pod,
     #[serde(
         rename = "kafkaContainer",
@@ -45,7 +45,7 @@ pub struct Template {
 /// `template.pod`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Pod {
+pub(crate) struct Pod {
     pub metadata: Metadata,
     pub affinity: Option<Affinity>,
     pub tolerations: Option<Vec<Toleration>>,
@@ -66,7 +66,7 @@ pub struct Pod {
 /// The template of a pod's one container.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Container {
+pub(crate) struct Container {
     pub env: Vec<EnvVar>,
     pub security_context: Option<SecurityContext>,
     pub volume_mounts: Vec<VolumeMount>,
@@ -75,7 +75,7 @@ pub struct Container {
 /// The template of any other object.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Resource {
+pub(crate) struct Resource {
     pub metadata: Metadata,
     pub ip_families: Option<Vec<String>>,
     pub ip_family_policy: Option<String>,
@@ -85,7 +85,7 @@ pub struct Resource {
 /// Labels and annotations.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Metadata {
+pub(crate) struct Metadata {
     pub labels: BTreeMap<String, Value>,
     pub annotations: BTreeMap<String, Value>,
 }
@@ -95,7 +95,7 @@ impl Template {
     ///
     /// # Errors
     /// A message about the invalid field.
-    pub fn read(templates: &[&Value]) -> Result<Template, String> {
+    pub(crate) fn read(templates: &[&Value]) -> Result<Template, String> {
         let parts = templates
             .iter()
             .filter_map(|template| template.as_object())
@@ -108,7 +108,7 @@ impl Template {
 
 impl Resource {
     /// A Service with what this template adds.
-    pub fn service(&self, metadata: ObjectMeta, mut spec: ServiceSpec) -> Service {
+    pub(crate) fn service(&self, metadata: ObjectMeta, mut spec: ServiceSpec) -> Service {
         spec.type_.get_or_insert_with(|| "ClusterIP".to_owned());
         spec.ip_families = spec.ip_families.or_else(|| self.ip_families.clone());
         spec.ip_family_policy = spec.ip_family_policy.or_else(|| self.ip_family_policy.clone());
@@ -121,7 +121,7 @@ impl Resource {
 }
 
 /// A port of a Service that leads to the same port of its pods.
-pub fn service_port(name: &str, port: u16) -> ServicePort {
+pub(crate) fn service_port(name: &str, port: u16) -> ServicePort {
     ServicePort {
         name: Some(name.to_owned()),
         port: port.into(),
@@ -133,7 +133,7 @@ pub fn service_port(name: &str, port: u16) -> ServicePort {
 
 impl Metadata {
     /// Adds these labels and annotations, except those by which the operator finds and steers its objects.
-    pub fn onto(&self, mut metadata: ObjectMeta) -> ObjectMeta {
+    pub(crate) fn onto(&self, mut metadata: ObjectMeta) -> ObjectMeta {
         for (from, to) in [
             (&self.labels, &mut metadata.labels),
             (&self.annotations, &mut metadata.annotations),
@@ -150,7 +150,7 @@ impl Metadata {
 
 impl Plan {
     /// Adds labels and annotations to an object that the operator does not apply as a whole.
-    pub fn mark(&mut self, owner_id: &ObjectId, object: &Object, metadata: &ObjectMeta) {
+    pub(crate) fn mark(&mut self, owner_id: &ObjectId, object: &Object, metadata: &ObjectMeta) {
         let desired = json!({ "metadata": metadata });
         if !covers(&object.json, &desired) {
             self.patch(owner_id, object, desired);

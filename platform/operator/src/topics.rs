@@ -39,7 +39,7 @@ struct Spec {
 }
 
 /// The topic that an object is about.
-pub fn name_of(topic: &Object) -> &str {
+pub(crate) fn name_of(topic: &Object) -> &str {
     let reported = topic
         .text("/status/topicName")
         .or_else(|| topic.text("/spec/topicName"));
@@ -47,7 +47,7 @@ pub fn name_of(topic: &Object) -> &str {
 }
 
 /// Plans the changes to topics; `brokers` are those of the cluster, `None` if there is no cluster.
-pub fn plan(plan: &mut Plan, observed: &ObservedState, brokers: Option<&BTreeSet<i32>>) {
+pub(crate) fn plan(plan: &mut Plan, observed: &ObservedState, brokers: Option<&BTreeSet<i32>>) {
     let (mut topics, unmanaged): (Vec<&Object>, _) =
         observed.of(Kind::Topic).partition(|topic| is_managed(topic));
     for topic in unmanaged {

@@ -10,7 +10,12 @@ use crate::secrets::{SecretGenerator, encoded};
 
 /// Release 0.5.0 needed no grants. This lists the Secrets of which it has made `copies`, for each connector that it has
 /// seen as it is now.
-pub fn list_inherited_grants(plan: &mut Plan, observed: &ObservedState, home: &Object, copies: &Object) {
+pub(crate) fn list_inherited_grants(
+    plan: &mut Plan,
+    observed: &ObservedState,
+    home: &Object,
+    copies: &Object,
+) {
     let references = SecretReferences::of_connectors(home);
     let files = || {
         copies.json["data"]
@@ -32,7 +37,7 @@ pub fn list_inherited_grants(plan: &mut Plan, observed: &ObservedState, home: &O
 
 /// Release 0.5.0 has given the operator's own password to Prometheus. So when Prometheus gets one of its own, the
 /// operator's is replaced too. `names` are the two files in the Secret `login`.
-pub fn separate_passwords(
+pub(crate) fn separate_passwords(
     plan: &mut Plan,
     kafka: &Object,
     login: &Object,

@@ -117,7 +117,7 @@ fn acls_of<'a>(reported: &'a ReportedState, name: &str) -> impl Iterator<Item = 
 }
 
 /// The name and key of the existing Secret from which a user's password is to be taken.
-pub fn user_password(user: &Object) -> Option<(&str, &str)> {
+pub(crate) fn user_password(user: &Object) -> Option<(&str, &str)> {
     let reference = user
         .json
         .pointer("/spec/authentication/password/valueFrom/secretKeyRef")?;
@@ -125,7 +125,7 @@ pub fn user_password(user: &Object) -> Option<(&str, &str)> {
 }
 
 /// Plans the changes to users.
-pub fn plan(
+pub(crate) fn plan(
     plan: &mut Plan,
     observed: &ObservedState,
     cluster: Option<&str>,

@@ -6,12 +6,12 @@ use serde_json::Value;
 use crate::object::{bytes_of, parse};
 
 /// Where the first volume lies in a pod. It also has the metadata log.
-pub const DATA: &str = "/var/lib/kafka/data";
+pub(crate) const DATA: &str = "/var/lib/kafka/data";
 
 /// One volume of a broker.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct DataVolume {
+pub(crate) struct DataVolume {
     r#type: String,
     id: Option<i64>,
     /// The size of its claim; `None` for an ephemeral volume.
@@ -25,7 +25,7 @@ pub struct DataVolume {
 
 impl DataVolume {
     /// A volume that has a claim.
-    pub fn claimed(id: i64, size: &str, delete_claim: bool) -> DataVolume {
+    pub(crate) fn claimed(id: i64, size: &str, delete_claim: bool) -> DataVolume {
         DataVolume {
             id: Some(id),
             size: Some(size.to_owned()),
@@ -35,17 +35,17 @@ impl DataVolume {
     }
 
     /// The number in its name.
-    pub fn id(&self) -> i64 {
+    pub(crate) fn id(&self) -> i64 {
         self.id.unwrap_or(0)
     }
 
     /// Its name in a pod, with which the names of its claims begin.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("data-{}", self.id())
     }
 
     /// Whether it is declared as the volume of the metadata log.
-    pub fn asks_for_metadata(&self) -> bool {
+    pub(crate) fn asks_for_metadata(&self) -> bool {
         self.kraft_metadata.is_some()
     }
 
@@ -69,7 +69,7 @@ impl DataVolume {
 ///
 /// # Errors
 /// An invalid volume, or volumes that one StatefulSet cannot have together.
-pub fn read(storage: &Value) -> Result<Vec<DataVolume>, String> {
+pub(crate) fn read(storage: &Value) -> Result<Vec<DataVolume>, String> {
     let listed = storage["volumes"].as_array().filter(|listed| !listed.is_empty());
     let listed = listed.map_or(std::slice::from_ref(storage), Vec::as_slice);
     let volumes = listed
@@ -95,7 +95,7 @@ pub fn read(storage: &Value) -> Result<Vec<DataVolume>, String> {
 }
 
 /// Where each of a broker's volumes lies in its pod.
-pub fn paths(volumes: &[DataVolume]) -> Vec<String> {
+pub(crate) fn paths(volumes: &[DataVolume]) -> Vec<String> {
     let others = volumes
         .iter()
         .skip(1)

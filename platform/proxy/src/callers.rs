@@ -41,7 +41,7 @@ const CACHED_MAX: usize = 1000;
 /// Records without a key go to one partition for this many bytes, as in Java's producer.
 const STICKY_BYTES: usize = 16 << 10;
 
-pub struct Caller {
+pub(crate) struct Caller {
     /// The principal, which owns consumer instances.
     pub user: Arc<str>,
     /// The name of its share in the budgets: the principal, or the address of a caller without a login.
@@ -54,7 +54,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn of(head: &Parts, config: &Config) -> Result<Caller, ProxyError> {
+    pub(crate) fn of(head: &Parts, config: &Config) -> Result<Caller, ProxyError> {
         let access = &config.access;
         let peer = head.extensions.get::<Peer>().filter(|_| access.brokers.is_some());
         // ACLs may name a host. Without them, all callers share one producer.
@@ -95,7 +95,7 @@ impl Caller {
     }
 
     /// Whether the caller has logged in with a certificate, which cannot be forwarded.
-    pub fn has_certificate(&self, head: &Parts) -> bool {
+    pub(crate) fn has_certificate(&self, head: &Parts) -> bool {
         self.options_factory.is_none() && !head.headers.contains_key(header::AUTHORIZATION)
     }
 }
@@ -105,20 +105,20 @@ impl Caller {
 /// same-named caller without one.
 type SessionKey = Option<(String, bool)>;
 
-pub struct Sessions {
+pub(crate) struct Sessions {
     protobuf_json: ProtobufJson,
     open: Mutex<BTreeMap<SessionKey, (Arc<Session>, Instant)>>,
 }
 
 impl Sessions {
-    pub fn new(protobuf_json: ProtobufJson) -> Sessions {
+    pub(crate) fn new(protobuf_json: ProtobufJson) -> Sessions {
         Sessions {
             protobuf_json,
             open: Mutex::default(),
         }
     }
 
-    pub async fn of(&self, caller: &Caller, config: &Config) -> Result<Arc<Session>, ProxyError> {
+    pub(crate) async fn of(&self, caller: &Caller, config: &Config) -> Result<Arc<Session>, ProxyError> {
         let key = caller
             .account
             .as_ref()
@@ -150,7 +150,7 @@ impl Sessions {
     }
 }
 
-pub struct Session {
+pub(crate) struct Session {
     pub admin: Admin,
     /// Its consumer instances share their connections.
     pub consumer_cluster: Cluster,
@@ -218,29 +218,29 @@ impl Session {
         })
     }
 
-    pub fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &Cluster {
         self.admin.cluster()
     }
 
     /// Refreshes the metadata of these topics, in one request with those of simultaneous callers.
-    pub async fn refresh_together(&self, topics: &[Str]) -> Result<Arc<Metadata>, Error> {
+    pub(crate) async fn refresh_together(&self, topics: &[Str]) -> Result<Arc<Metadata>, Error> {
         let send = |all: Vec<Str>| async move { self.cluster().refresh(Some(&all), false).await };
         self.shared_refresh.join(topics, send).await
     }
 
     /// False once the user is deleted, or has another password: the connections pass nothing then.
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.account.iter().all(|account| account.check_login().is_ok())
     }
 
     /// Whether the user has the same groups in both sessions.
-    pub fn has_principals_of(&self, other: &Session) -> bool {
+    pub(crate) fn has_principals_of(&self, other: &Session) -> bool {
         let accounts = self.account.as_ref().zip(other.account.as_ref());
         accounts.is_none_or(|(own, other)| own.identity().principals() == other.identity().principals())
     }
 
     /// Checks the right to read, where the brokers' ACLs are in this process.
-    pub fn require_read(&self, resource: Resource<'_>) -> Result<(), ProxyError> {
+    pub(crate) fn require_read(&self, resource: Resource<'_>) -> Result<(), ProxyError> {
         let allowed = self
             .account
             .iter()
@@ -250,7 +250,7 @@ impl Session {
 
     /// The partition count of a topic to produce to, which the brokers may auto-create. Refreshes the metadata if it
     /// lacks the partition `highest`.
-    pub async fn partitions(&self, topic: &Str, highest: Option<i32>) -> Result<i32, ProxyError> {
+    pub(crate) async fn partitions(&self, topic: &Str, highest: Option<i32>) -> Result<i32, ProxyError> {
         let is_fresh = lock(&self.refreshed_at)
             .get(topic)
             .is_some_and(|at| at.elapsed() < CACHE_TTL);
@@ -264,7 +264,7 @@ impl Session {
     }
 
     /// The partition count in the cached metadata.
-    pub fn known_partitions(&self, topic: &Str) -> Result<i32, Error> {
+    pub(crate) fn known_partitions(&self, topic: &Str) -> Result<i32, Error> {
         let metadata = self.cluster().metadata();
         let known = metadata.topics.get(topic);
         let known = known.filter(|known| known.error != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -303,7 +303,7 @@ impl Session {
     }
 
     /// Keeps the client's metadata from growing with each name that callers try. Call it after a failure.
-    pub async fn forget_missing_topics(&self) {
+    pub(crate) async fn forget_missing_topics(&self) {
         let metadata = self.cluster().metadata();
         let missing = metadata.topics.values().filter(|topic| !topic.error.is_none());
         if missing.count() > CACHED_MAX {
@@ -313,7 +313,7 @@ impl Session {
     }
 
     /// The sticky partition, out of `count`, for a record of this size without a key. It has a leader, if any has.
-    pub fn sticky_partition(&self, topic: &Str, bytes: usize, count: i32) -> Option<i32> {
+    pub(crate) fn sticky_partition(&self, topic: &Str, bytes: usize, count: i32) -> Option<i32> {
         let turn = {
             let mut keyless_bytes = lock(&self.keyless_bytes);
             if keyless_bytes.len() > CACHED_MAX {

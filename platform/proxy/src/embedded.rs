@@ -28,7 +28,7 @@ const CACHED_MAX: usize = 32;
 const CACHED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EmbeddedFormat {
+pub(crate) enum EmbeddedFormat {
     Binary,
     Json,
     Text,
@@ -61,10 +61,10 @@ const FORMATS: [(EmbeddedFormat, &str, &str); 6] = [
 ];
 
 /// The names of the formats, for messages.
-pub const NAMES: &str = "binary, json, text, avro, jsonschema or protobuf";
+pub(crate) const NAMES: &str = "binary, json, text, avro, jsonschema or protobuf";
 
 impl EmbeddedFormat {
-    pub fn named(name: &str) -> Option<EmbeddedFormat> {
+    pub(crate) fn named(name: &str) -> Option<EmbeddedFormat> {
         let found = FORMATS
             .iter()
             .find(|(_, known, _)| known.eq_ignore_ascii_case(name));
@@ -72,7 +72,7 @@ impl EmbeddedFormat {
     }
 
     /// The format of `application/vnd.kafka[.FORMAT][.v1|.v2]+json`. Without a name, it is binary.
-    pub fn of_media_type(media_type: &str) -> Option<EmbeddedFormat> {
+    pub(crate) fn of_media_type(media_type: &str) -> Option<EmbeddedFormat> {
         let middle = media_type
             .strip_prefix("application/vnd.kafka")?
             .strip_suffix("+json")?;
@@ -87,7 +87,7 @@ impl EmbeddedFormat {
     }
 
     /// Its name, and its media type.
-    pub fn names(self) -> (&'static str, &'static str) {
+    pub(crate) fn names(self) -> (&'static str, &'static str) {
         let found = FORMATS.iter().find(|(format, ..)| *format == self);
         found.map_or(("", ""), |&(_, name, media_type)| (name, media_type))
     }
@@ -95,7 +95,7 @@ impl EmbeddedFormat {
 
 /// A registered schema.
 #[derive(Clone)]
-pub struct RegisteredSchema {
+pub(crate) struct RegisteredSchema {
     pub id: i32,
     pub subject: String,
     pub version: i32,
@@ -104,7 +104,7 @@ pub struct RegisteredSchema {
 
 /// How a request names a schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SchemaSelector {
+pub(crate) enum SchemaSelector {
     /// An id, and the subject that must have it. With a topic, the subjects that are named after its record count too.
     Id(i32, String, Option<Str>),
     /// A version of a subject, -1 for the latest.
@@ -115,10 +115,10 @@ pub enum SchemaSelector {
 
 /// The schemas that a caller has recently written with, since most requests name the same one again.
 #[derive(Default)]
-pub struct SchemaCache(Mutex<BTreeMap<SchemaSelector, (RegisteredSchema, Instant)>>);
+pub(crate) struct SchemaCache(Mutex<BTreeMap<SchemaSelector, (RegisteredSchema, Instant)>>);
 
 impl SchemaCache {
-    pub async fn find(
+    pub(crate) async fn find(
         &self,
         schemas: &Schemas,
         named: SchemaSelector,
@@ -208,7 +208,7 @@ async fn version_with(
 }
 
 /// Encodes a key or value from JSON.
-pub enum Encoder {
+pub(crate) enum Encoder {
     Binary,
     Json,
     Text,
@@ -216,7 +216,7 @@ pub enum Encoder {
 }
 
 impl Encoder {
-    pub fn encode(&self, json: &str) -> Result<Bytes, ProxyError> {
+    pub(crate) fn encode(&self, json: &str) -> Result<Bytes, ProxyError> {
         match self {
             Encoder::Binary => from_base64(json),
             Encoder::Json if !json.bytes().any(|byte| byte <= b' ') => {
@@ -241,7 +241,7 @@ impl Encoder {
         }
     }
 
-    pub fn schema(&self) -> Option<&RegisteredSchema> {
+    pub(crate) fn schema(&self) -> Option<&RegisteredSchema> {
         match self {
             Encoder::Schema(registered, _) => Some(registered),
             _ => None,
@@ -294,14 +294,14 @@ fn from_base64(json: &str) -> Result<Bytes, ProxyError> {
     bytes.map(Bytes::from).ok_or_else(wrong)
 }
 
-pub fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     out.extend(BASE64_STANDARD.encode(bytes).as_bytes());
     out.push(b'"');
 }
 
 /// The `headers` of a record. Version 2 calls a header's name `key`, and version 3 `name`.
-pub fn headers(record: &JsonObject<'_>) -> Result<Vec<(Str, Option<Bytes>)>, ProxyError> {
+pub(crate) fn headers(record: &JsonObject<'_>) -> Result<Vec<(Str, Option<Bytes>)>, ProxyError> {
     let header = |text| {
         let header = JsonObject::of(text, "a header")?;
         header.only(&["key", "name", "value"])?;
@@ -317,7 +317,7 @@ pub fn headers(record: &JsonObject<'_>) -> Result<Vec<(Str, Option<Bytes>)>, Pro
 }
 
 /// Decodes keys and values to JSON, for one response.
-pub struct Decoder<'a> {
+pub(crate) struct Decoder<'a> {
     pub format: EmbeddedFormat,
     pub protobuf_json: ProtobufJson,
     pub schemas: &'a Schemas,
@@ -326,7 +326,7 @@ pub struct Decoder<'a> {
 
 impl Decoder<'_> {
     /// Appends a key or value. `header` is the record's header that may name its schema.
-    pub async fn decode(
+    pub(crate) async fn decode(
         &mut self,
         (bytes, header): (Option<&Bytes>, Option<&[u8]>),
         is_key: bool,

@@ -4,48 +4,48 @@ use klamm_client::Error;
 use klamm_protocol::ErrorCode;
 use klamm_registry::RegistryError;
 
-pub const BAD_REQUEST: u32 = 400;
-pub const NO_LOGIN: u32 = 40101;
-pub const DENIED: u32 = 40301;
-pub const NOT_FOUND: u32 = 404;
-pub const NO_TOPIC: u32 = 40401;
-pub const NO_PARTITION: u32 = 40402;
-pub const NO_INSTANCE: u32 = 40403;
-pub const WRONG_METHOD: u32 = 405;
-pub const NOT_ACCEPTABLE: u32 = 406;
-pub const WRONG_FORMAT: u32 = 40601;
-pub const REGISTRY_FAILED: u32 = 40801;
-pub const NAME_TAKEN: u32 = 40902;
-pub const WRONG_STATE: u32 = 40903;
-pub const TOO_LARGE: u32 = 413;
-pub const WRONG_MEDIA_TYPE: u32 = 415;
-pub const INVALID: u32 = 422;
-pub const NO_KEY_SCHEMA: u32 = 42201;
-pub const NO_VALUE_SCHEMA: u32 = 42202;
-pub const CONVERSION_FAILED: u32 = 42203;
-pub const BAD_SETTING: u32 = 42204;
-pub const BAD_SCHEMA: u32 = 42205;
-pub const UNREADABLE: u32 = 42207;
-pub const TOO_MANY: u32 = 429;
-pub const KAFKA_FAILED: u32 = 50002;
-pub const KAFKA_RETRIABLE: u32 = 50003;
-pub const BUSY: u32 = 503;
+pub(crate) const BAD_REQUEST: u32 = 400;
+pub(crate) const NO_LOGIN: u32 = 40101;
+pub(crate) const DENIED: u32 = 40301;
+pub(crate) const NOT_FOUND: u32 = 404;
+pub(crate) const NO_TOPIC: u32 = 40401;
+pub(crate) const NO_PARTITION: u32 = 40402;
+pub(crate) const NO_INSTANCE: u32 = 40403;
+pub(crate) const WRONG_METHOD: u32 = 405;
+pub(crate) const NOT_ACCEPTABLE: u32 = 406;
+pub(crate) const WRONG_FORMAT: u32 = 40601;
+pub(crate) const REGISTRY_FAILED: u32 = 40801;
+pub(crate) const NAME_TAKEN: u32 = 40902;
+pub(crate) const WRONG_STATE: u32 = 40903;
+pub(crate) const TOO_LARGE: u32 = 413;
+pub(crate) const WRONG_MEDIA_TYPE: u32 = 415;
+pub(crate) const INVALID: u32 = 422;
+pub(crate) const NO_KEY_SCHEMA: u32 = 42201;
+pub(crate) const NO_VALUE_SCHEMA: u32 = 42202;
+pub(crate) const CONVERSION_FAILED: u32 = 42203;
+pub(crate) const BAD_SETTING: u32 = 42204;
+pub(crate) const BAD_SCHEMA: u32 = 42205;
+pub(crate) const UNREADABLE: u32 = 42207;
+pub(crate) const TOO_MANY: u32 = 429;
+pub(crate) const KAFKA_FAILED: u32 = 50002;
+pub(crate) const KAFKA_RETRIABLE: u32 = 50003;
+pub(crate) const BUSY: u32 = 503;
 
 /// Why a request, or one of its records, has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProxyError {
+pub(crate) struct ProxyError {
     /// Its first three digits are the HTTP status.
     pub code: u32,
     pub message: String,
 }
 
 impl ProxyError {
-    pub fn new(code: u32, message: impl Into<String>) -> ProxyError {
+    pub(crate) fn new(code: u32, message: impl Into<String>) -> ProxyError {
         let message = message.into();
         ProxyError { code, message }
     }
 
-    pub fn status(&self) -> u16 {
+    pub(crate) fn status(&self) -> u16 {
         let status = if self.code >= 1000 {
             self.code / 100
         } else {
@@ -55,7 +55,7 @@ impl ProxyError {
     }
 
     /// Adds the location in the request that caused the error.
-    pub fn at(self, location: &str) -> ProxyError {
+    pub(crate) fn at(self, location: &str) -> ProxyError {
         ProxyError::new(self.code, format!("{location}: {}", self.message))
     }
 }

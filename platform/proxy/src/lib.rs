@@ -24,4 +24,4 @@ mod v3;
 
 pub use config::{Access, Config, Dialect, OptionsFactory, Peers, ProtobufJson};
 pub use metrics::{ProxyMetrics, metrics};
-pub use routes::{part, part_with};
+pub use routes::part;

@@ -2,20 +2,20 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub static WRITTEN_RECORDS: Counter = Counter::new();
-pub static FAILED_RECORDS: Counter = Counter::new();
-pub static DELIVERED_RECORDS: Counter = Counter::new();
-pub static CREATED_INSTANCES: Counter = Counter::new();
-pub static ENDED_INSTANCES: Counter = Counter::new();
+pub(crate) static WRITTEN_RECORDS: Counter = Counter::new();
+pub(crate) static FAILED_RECORDS: Counter = Counter::new();
+pub(crate) static DELIVERED_RECORDS: Counter = Counter::new();
+pub(crate) static CREATED_INSTANCES: Counter = Counter::new();
+pub(crate) static ENDED_INSTANCES: Counter = Counter::new();
 
-pub struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
     const fn new() -> Counter {
         Counter(AtomicU64::new(0))
     }
 
-    pub fn add(&self, count: usize) {
+    pub(crate) fn add(&self, count: usize) {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
     }
 

@@ -28,14 +28,14 @@ use crate::request::BufferedRequest;
 use crate::response::{self, HandlerResult};
 
 /// The path at which a node reports whether it holds the instance `?id=DIGEST`.
-pub const HOLDS: &str = "/_klamm/holds";
+pub(crate) const HOLDS: &str = "/_klamm/holds";
 
 /// The `Via` header of a forwarded request. Such a request is not forwarded again, and does not count as coming from
 /// the peer's machine.
 const VIA: &str = "1.1 klamm-proxy";
 
 /// How long the peers have to report that they hold an instance.
-pub const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A peer that is silent for this long counts as dead, as its instances do in their groups.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -43,18 +43,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The header with a random number of the node that sends a query.
 const ASKER: &str = "klamm-asker";
 
-pub fn is_forwarded(request: &BufferedRequest) -> bool {
+pub(crate) fn is_forwarded(request: &BufferedRequest) -> bool {
     request.header(header::VIA) == Some(VIA)
 }
 
 /// A peer that holds an instance.
-pub struct OwningPeer {
+pub(crate) struct OwningPeer {
     listener: Listener,
     client: Client,
 }
 
 /// Finds the peer that holds an instance.
-pub struct PeerFinder {
+pub(crate) struct PeerFinder {
     peers: Peers,
     /// Files with the authorities of peers, beside those of the operating system.
     trusted: Vec<PathBuf>,
@@ -65,7 +65,7 @@ pub struct PeerFinder {
 }
 
 impl PeerFinder {
-    pub fn new(peers: Peers, truststore: Option<PathBuf>) -> PeerFinder {
+    pub(crate) fn new(peers: Peers, truststore: Option<PathBuf>) -> PeerFinder {
         PeerFinder {
             trusted: peers.trusted.iter().cloned().chain(truststore).collect(),
             peers,
@@ -74,12 +74,12 @@ impl PeerFinder {
         }
     }
 
-    pub fn has_peers(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         !self.peers.listed.is_empty() || self.peers.of_brokers.is_some()
     }
 
     /// Whether a query at [`HOLDS`] is from this node.
-    pub fn is_own_query(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_own_query(&self, headers: &HeaderMap) -> bool {
         headers.get(ASKER) == Some(&self.node)
     }
 
@@ -87,7 +87,7 @@ impl PeerFinder {
     ///
     /// # Errors
     /// If a peer that may hold it has only just stopped responding.
-    pub async fn holder(&self, id: &str) -> Result<Option<OwningPeer>, ProxyError> {
+    pub(crate) async fn holder(&self, id: &str) -> Result<Option<OwningPeer>, ProxyError> {
         let mut pending = BTreeSet::from([String::new()]);
         let find = async {
             let mut queries = JoinSet::new();
@@ -211,7 +211,7 @@ fn is_exposed(peer: &Listener) -> bool {
 }
 
 /// The response at [`HOLDS`].
-pub fn holds_response(is_held: bool) -> HandlerResult {
+pub(crate) fn holds_response(is_held: bool) -> HandlerResult {
     let mut reply = response::done()?;
     if is_held {
         reply
@@ -223,7 +223,7 @@ pub fn holds_response(is_held: bool) -> HandlerResult {
 
 impl OwningPeer {
     /// Redirects the client to this peer, for a login that cannot be forwarded.
-    pub fn redirect(&self, request: &BufferedRequest) -> HandlerResult {
+    pub(crate) fn redirect(&self, request: &BufferedRequest) -> HandlerResult {
         let path = request.head.uri.path_and_query().map_or("", |path| path.as_str());
         let mut reply = response::empty(StatusCode::TEMPORARY_REDIRECT)?;
         if let Ok(location) = format!("{}{path}", self.listener).parse() {
@@ -232,7 +232,7 @@ impl OwningPeer {
         Ok(reply)
     }
 
-    pub async fn forward(&self, original: &BufferedRequest) -> HandlerResult {
+    pub(crate) async fn forward(&self, original: &BufferedRequest) -> HandlerResult {
         if original.has_tls()
             && original.header(header::AUTHORIZATION).is_some()
             && is_exposed(&self.listener)

@@ -23,13 +23,13 @@ use crate::{limits, metrics, topics};
 
 /// The memory for records that the brokers have not acknowledged.
 #[derive(Clone)]
-pub struct ProduceBudget {
+pub(crate) struct ProduceBudget {
     bytes: FairBudget,
     user: Option<Arc<str>>,
 }
 
 impl ProduceBudget {
-    pub fn new() -> ProduceBudget {
+    pub(crate) fn new() -> ProduceBudget {
         ProduceBudget {
             bytes: FairBudget::new(writing_bytes()),
             user: None,
@@ -37,7 +37,7 @@ impl ProduceBudget {
     }
 
     /// The same memory, as far as this caller may take it.
-    pub fn share_of(&self, caller: &Caller) -> ProduceBudget {
+    pub(crate) fn share_of(&self, caller: &Caller) -> ProduceBudget {
         ProduceBudget {
             bytes: self.bytes.clone(),
             user: Some(Arc::clone(&caller.share)),
@@ -45,7 +45,7 @@ impl ProduceBudget {
     }
 
     /// Reserves memory for records. A user whose earlier records still wait for a quota waits here.
-    pub async fn take(&self, bytes: usize, records: usize) -> Result<FairPermit, ProxyError> {
+    pub(crate) async fn take(&self, bytes: usize, records: usize) -> Result<FairPermit, ProxyError> {
         let bytes = bytes + records * limits::RECORD_OVERHEAD_BYTES;
         check_size(bytes)?;
         tokio::time::timeout(limits::WRITING_WAIT, self.bytes.take(self.user.as_ref(), bytes))
@@ -54,7 +54,7 @@ impl ProduceBudget {
     }
 
     /// Waits until no record is being written, and refuses all later reservations.
-    pub async fn drain(&self) {
+    pub(crate) async fn drain(&self) {
         std::mem::forget(self.bytes.take(None, writing_bytes()).await);
     }
 }
@@ -78,7 +78,7 @@ fn check_size(bytes: usize) -> Result<(), ProxyError> {
 }
 
 /// Reserves more memory for records that have some, or fails at once.
-pub fn grow(held: &mut FairPermit, bytes: usize) -> Result<(), ProxyError> {
+pub(crate) fn grow(held: &mut FairPermit, bytes: usize) -> Result<(), ProxyError> {
     held.grow(bytes).then_some(()).ok_or_else(budget_full)
 }
 
@@ -86,7 +86,7 @@ fn budget_full() -> ProxyError {
     ProxyError::new(BUSY, "too many records wait for the brokers: try again")
 }
 
-pub async fn produce(
+pub(crate) async fn produce(
     (session, budget, dialect): (&Arc<Session>, &ProduceBudget, Dialect),
     request: &BufferedRequest,
     topic: Str,

@@ -6,8 +6,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, header};
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use http_body_util::LengthLimitError;
+use http_body_util::{BodyExt, LengthLimitError};
 use klamm_formats::json::raw;
 use klamm_formats::time::parse_timestamp;
 use klamm_http::{Peer, origin};
@@ -18,23 +17,23 @@ use crate::failure::{BAD_REQUEST, INVALID, NOT_FOUND, ProxyError, TOO_LARGE};
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// A name as a segment of a path.
-pub fn segment(name: &str) -> String {
+pub(crate) fn segment(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 /// The number of a partition or broker in a path.
-pub fn number(segment: &str) -> Result<i32, ProxyError> {
+pub(crate) fn number(segment: &str) -> Result<i32, ProxyError> {
     let wrong = |_| ProxyError::new(NOT_FOUND, format!("{segment} in the path is not a number"));
     segment.parse().map_err(wrong)
 }
 
-pub struct BufferedRequest {
+pub(crate) struct BufferedRequest {
     pub head: Parts,
     pub body: Bytes,
 }
 
 impl BufferedRequest {
-    pub async fn read(head: Parts, body: Body) -> Result<BufferedRequest, ProxyError> {
+    pub(crate) async fn read(head: Parts, body: Body) -> Result<BufferedRequest, ProxyError> {
         let body = body.collect().await.map_err(|error| {
             let error = error.into_inner();
             let mut causes =
@@ -47,28 +46,28 @@ impl BufferedRequest {
         Ok(BufferedRequest { head, body })
     }
 
-    pub fn header(&self, name: HeaderName) -> Option<&str> {
+    pub(crate) fn header(&self, name: HeaderName) -> Option<&str> {
         self.head.headers.get(name)?.to_str().ok()
     }
 
     /// The media types in `Accept`, in lower case and without parameters.
-    pub fn accepted(&self) -> Vec<String> {
+    pub(crate) fn accepted(&self) -> Vec<String> {
         let lists = self.head.headers.get_all(header::ACCEPT).iter();
         let all = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
         all.map(bare).filter(|kind| !kind.is_empty()).collect()
     }
 
-    pub fn content_type(&self) -> String {
+    pub(crate) fn content_type(&self) -> String {
         bare(self.header(header::CONTENT_TYPE).unwrap_or_default())
     }
 
-    pub fn query(&self, name: &str) -> Option<&str> {
+    pub(crate) fn query(&self, name: &str) -> Option<&str> {
         let mut pairs = self.head.uri.query()?.split('&');
         pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// A number in the query. A negative one means none, as in Confluent's proxy.
-    pub fn count(&self, name: &str) -> Result<Option<u64>, ProxyError> {
+    pub(crate) fn count(&self, name: &str) -> Result<Option<u64>, ProxyError> {
         let Some(text) = self.query(name) else {
             return Ok(None);
         };
@@ -77,12 +76,12 @@ impl BufferedRequest {
     }
 
     /// The body as an object; an empty body has no members.
-    pub fn object(&self) -> Result<JsonObject<'_>, ProxyError> {
+    pub(crate) fn object(&self) -> Result<JsonObject<'_>, ProxyError> {
         JsonObject::of_bytes(&self.body)
     }
 
     /// The URL at which the client reaches this proxy, through a load balancer too.
-    pub fn base(&self) -> String {
+    pub(crate) fn base(&self) -> String {
         let first = |name| {
             let list = self.header(HeaderName::from_static(name))?;
             list.split(',').next().map(str::trim)
@@ -105,7 +104,7 @@ impl BufferedRequest {
     }
 
     /// Whether it has come to a listener with TLS.
-    pub fn has_tls(&self) -> bool {
+    pub(crate) fn has_tls(&self) -> bool {
         self.head
             .extensions
             .get::<Peer>()
@@ -114,7 +113,7 @@ impl BufferedRequest {
 
     /// Whether a link or an image on another site has caused the request. The server admits those, as a GET usually
     /// changes nothing. It has already checked every request with an `Origin`.
-    pub fn is_from_link(&self) -> bool {
+    pub(crate) fn is_from_link(&self) -> bool {
         let is_foreign = |page: &str| {
             let host = |url: &str| url.split('/').nth(2).map(str::to_ascii_lowercase);
             host(page) != host(&self.base())
@@ -127,7 +126,7 @@ impl BufferedRequest {
     }
 
     /// The error for a route that does not exist.
-    pub fn no_such_route(&self) -> ProxyError {
+    pub(crate) fn no_such_route(&self) -> ProxyError {
         let (method, path) = (&self.head.method, self.head.uri.path());
         ProxyError::new(NOT_FOUND, format!("{method} {path} is not supported"))
     }
@@ -139,10 +138,10 @@ fn bare(media_type: &str) -> String {
 }
 
 /// The members of an object. One that is null counts as absent.
-pub struct JsonObject<'a>(pub raw::Members<'a>);
+pub(crate) struct JsonObject<'a>(pub raw::Members<'a>);
 
 impl<'a> JsonObject<'a> {
-    pub fn of_bytes(bytes: &'a [u8]) -> Result<JsonObject<'a>, ProxyError> {
+    pub(crate) fn of_bytes(bytes: &'a [u8]) -> Result<JsonObject<'a>, ProxyError> {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         if bytes.trim_ascii().is_empty() {
             return Ok(JsonObject(Vec::new()));
@@ -155,13 +154,13 @@ impl<'a> JsonObject<'a> {
     }
 
     /// Parses an object. Error messages call it `what`.
-    pub fn of(text: &'a str, what: &str) -> Result<JsonObject<'a>, ProxyError> {
+    pub(crate) fn of(text: &'a str, what: &str) -> Result<JsonObject<'a>, ProxyError> {
         let wrong = || ProxyError::new(BAD_REQUEST, format!("{what} must be an object"));
         raw::members(text).map(JsonObject).ok_or_else(wrong)
     }
 
     /// Refuses other members: a misspelt `value` would otherwise write a tombstone.
-    pub fn only(&self, known: &[&str]) -> Result<(), ProxyError> {
+    pub(crate) fn only(&self, known: &[&str]) -> Result<(), ProxyError> {
         match self.0.iter().find(|(name, _)| !known.contains(&&**name)) {
             Some((name, _)) => {
                 let message = format!("{name:.100} is unknown; the members are {}", known.join(", "));
@@ -171,34 +170,34 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    pub fn get(&self, name: &str) -> Option<&'a str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.0.iter().rfind(|(known, _)| known == name)?;
         (*value != "null").then_some(*value)
     }
 
-    pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProxyError> {
+    pub(crate) fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProxyError> {
         let text = |value| raw::string(value).ok_or_else(|| wrong(name, "a string"));
         self.get(name).map(text).transpose()
     }
 
     /// A member as text, whether it was sent as a string, a number or a boolean.
-    pub fn word(&self, name: &str) -> Option<Cow<'a, str>> {
+    pub(crate) fn word(&self, name: &str) -> Option<Cow<'a, str>> {
         self.get(name)
             .map(|value| raw::string(value).unwrap_or(value.into()))
     }
 
-    pub fn long(&self, name: &str) -> Result<Option<i64>, ProxyError> {
+    pub(crate) fn long(&self, name: &str) -> Result<Option<i64>, ProxyError> {
         let parse = |word: Cow<'_, str>| word.parse().map_err(|_| wrong(name, "a whole number"));
         self.word(name).map(parse).transpose()
     }
 
-    pub fn int(&self, name: &str) -> Result<Option<i32>, ProxyError> {
+    pub(crate) fn int(&self, name: &str) -> Result<Option<i32>, ProxyError> {
         let narrow = |long: i64| long.try_into().map_err(|_| wrong(name, "a number of 32 bits"));
         self.long(name)?.map(narrow).transpose()
     }
 
     /// A time in ISO 8601, or in milliseconds since 1970.
-    pub fn instant_ms(&self, name: &str) -> Result<Option<i64>, ProxyError> {
+    pub(crate) fn instant_ms(&self, name: &str) -> Result<Option<i64>, ProxyError> {
         let parse = |word: Cow<'_, str>| {
             let instant = word.parse().ok().or_else(|| parse_timestamp(&word));
             let instant = instant.filter(|instant| *instant >= 0);
@@ -207,7 +206,7 @@ impl<'a> JsonObject<'a> {
         self.word(name).map(parse).transpose()
     }
 
-    pub fn flag(&self, name: &str) -> Result<Option<bool>, ProxyError> {
+    pub(crate) fn flag(&self, name: &str) -> Result<Option<bool>, ProxyError> {
         let parse = |word: Cow<'_, str>| {
             let word = word.to_ascii_lowercase();
             word.parse().map_err(|_| wrong(name, "true or false"))
@@ -216,21 +215,21 @@ impl<'a> JsonObject<'a> {
     }
 
     /// The elements of an array; an absent one has none.
-    pub fn list(&self, name: &str) -> Result<Vec<&'a str>, ProxyError> {
+    pub(crate) fn list(&self, name: &str) -> Result<Vec<&'a str>, ProxyError> {
         let list = |value| raw::elements(value).ok_or_else(|| wrong(name, "an array"));
         self.get(name).map_or(Ok(Vec::new()), list)
     }
 }
 
-pub fn wrong(name: &str, what: &str) -> ProxyError {
+pub(crate) fn wrong(name: &str, what: &str) -> ProxyError {
     ProxyError::new(INVALID, format!("{name} must be {what}"))
 }
 
-pub fn missing(name: &str) -> ProxyError {
+pub(crate) fn missing(name: &str) -> ProxyError {
     ProxyError::new(INVALID, format!("{name} is missing"))
 }
 
 /// Whether a member of `Accept` takes JSON without naming an embedded format.
-pub fn is_any_json(media_type: &str) -> bool {
+pub(crate) fn is_any_json(media_type: &str) -> bool {
     ["*/*", "*", "*/json", "application/*", "application/json"].contains(&media_type)
 }

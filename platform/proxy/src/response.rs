@@ -17,15 +17,15 @@ use tokio::sync::{mpsc, oneshot};
 use crate::failure::ProxyError;
 
 /// The media type of everything in version 2 that holds no records.
-pub const V2: &str = "application/vnd.kafka.v2+json";
-pub const JSON: &str = "application/json";
+pub(crate) const V2: &str = "application/vnd.kafka.v2+json";
+pub(crate) const JSON: &str = "application/json";
 
 /// The server sends responses up to this size even if its memory budget is used up.
 const SMALL_BYTES: u64 = 64 << 10;
 
-pub type HandlerResult = Result<Response, ProxyError>;
+pub(crate) type HandlerResult = Result<Response, ProxyError>;
 
-pub fn of(status: u16, media_type: &'static str, body: Body) -> Response {
+pub(crate) fn of(status: u16, media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let media_type = HeaderValue::from_static(media_type);
@@ -33,32 +33,32 @@ pub fn of(status: u16, media_type: &'static str, body: Body) -> Response {
     response
 }
 
-pub fn v2(value: &Value) -> HandlerResult {
+pub(crate) fn v2(value: &Value) -> HandlerResult {
     Ok(of(200, V2, value.to_string().into()))
 }
 
-pub fn json(status: u16, value: &Value) -> HandlerResult {
+pub(crate) fn json(status: u16, value: &Value) -> HandlerResult {
     Ok(of(status, JSON, value.to_string().into()))
 }
 
-pub fn empty(status: StatusCode) -> HandlerResult {
+pub(crate) fn empty(status: StatusCode) -> HandlerResult {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     Ok(response)
 }
 
-pub fn done() -> HandlerResult {
+pub(crate) fn done() -> HandlerResult {
     empty(StatusCode::NO_CONTENT)
 }
 
 /// The body of an error.
-pub fn error(code: u32, message: &str) -> String {
+pub(crate) fn error(code: u32, message: &str) -> String {
     json!({ "error_code": code, "message": message }).to_string()
 }
 
 /// A body that reports when the connection takes its last byte, which is once most others are sent. If the client has gone,
 /// or the server has no memory for the response, it is dropped before that.
-pub struct TrackedBody {
+pub(crate) struct TrackedBody {
     pub bytes: Bytes,
     pub taken: Option<oneshot::Sender<()>>,
 }
@@ -85,7 +85,7 @@ impl http_body::Body for TrackedBody {
 }
 
 /// A body that a task writes chunk by chunk.
-pub struct StreamedBody(pub mpsc::Receiver<Bytes>);
+pub(crate) struct StreamedBody(pub mpsc::Receiver<Bytes>);
 
 impl http_body::Body for StreamedBody {
     type Data = Bytes;
@@ -102,7 +102,7 @@ impl http_body::Body for StreamedBody {
 
 /// A body that the server does not replace by an error when it is short of memory, as it does with large ones of known
 /// length. It is for responses whose effect cannot be taken back.
-pub fn without_length(body: Body) -> Body {
+pub(crate) fn without_length(body: Body) -> Body {
     match http_body::Body::size_hint(&body).exact() {
         Some(..=SMALL_BYTES) => body,
         _ => Body::new(body.map_frame(std::convert::identity)),

@@ -38,16 +38,8 @@ struct Proxy {
 }
 
 /// A proxy. It connects to the cluster when the first request needs that.
-pub fn part(config: Config) -> PlatformService {
-    part_with(config, ProtobufJson::default(), None)
-}
-
-/// Like [`part`], with the JSON in which it returns Protobuf, and a further file with the authorities of its peers.
-pub fn part_with(
-    config: Config,
-    protobuf_json: ProtobufJson,
-    truststore: Option<PathBuf>,
-) -> PlatformService {
+/// `protobuf_json` is the JSON in which it returns Protobuf, and `truststore` a further file with the authorities of its peers.
+pub fn part(config: Config, protobuf_json: ProtobufJson, truststore: Option<PathBuf>) -> PlatformService {
     let (name, probes): (_, &[_]) = match config.dialect {
         Dialect::Confluent => ("REST proxy", &[peers::HOLDS]),
         Dialect::Strimzi => ("HTTP bridge", &[peers::HOLDS, "/healthy", "/ready"]),

@@ -18,19 +18,19 @@ use crate::limits;
 const RETRIES_IN_FLIGHT_MAX: usize = 64;
 
 /// A record in flight.
-pub struct PendingRecord {
+pub(crate) struct PendingRecord {
     record: ProducerRecord,
     delivery: Result<Delivery, Error>,
 }
 
 /// A record, and how one attempt to write it has ended.
-pub struct SendAttempt {
+pub(crate) struct SendAttempt {
     record: ProducerRecord,
     result: Result<RecordMetadata, Error>,
 }
 
 /// Gives a record to the producer. Its topic has `count` partitions.
-pub async fn send(session: &Session, record: ProducerRecord, count: i32) -> PendingRecord {
+pub(crate) async fn send(session: &Session, record: ProducerRecord, count: i32) -> PendingRecord {
     send_with(&session.producer, session, record, count).await
 }
 
@@ -49,7 +49,7 @@ async fn send_with(
 }
 
 impl PendingRecord {
-    pub async fn end(self) -> SendAttempt {
+    pub(crate) async fn end(self) -> SendAttempt {
         let result = match self.delivery {
             Ok(delivery) => delivery.written().await,
             Err(error) => Err(error),
@@ -61,7 +61,7 @@ impl PendingRecord {
 
 impl SendAttempt {
     /// Whether the record is not stored, and the cause may be another record, or a deleted topic that a write creates again.
-    pub fn should_retry(&self) -> bool {
+    pub(crate) fn should_retry(&self) -> bool {
         matches!(
             self.result,
             Err(Error::NoTopic { .. }
@@ -77,7 +77,7 @@ impl SendAttempt {
 }
 
 /// The final results of one request's records, which are all for one topic.
-pub async fn settle(
+pub(crate) async fn settle(
     session: &Session,
     attempts: Vec<SendAttempt>,
 ) -> Vec<Result<RecordMetadata, ProxyError>> {

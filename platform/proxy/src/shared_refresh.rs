@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 /// Gathers the topics of simultaneous callers into one request, whose result is a `T`.
 ///
 /// Invariant: a caller gets the result of a request that was sent after its call began.
-pub struct SharedRefresh<T> {
+pub(crate) struct SharedRefresh<T> {
     next: Mutex<Arc<RefreshRound<T>>>,
 }
 
@@ -38,7 +38,11 @@ impl<T> Default for SharedRefresh<T> {
 
 impl<T: Clone> SharedRefresh<T> {
     /// Adds topics to the next request. One of its callers sends it, with `send`. It may be cancelled.
-    pub async fn join<F: Future<Output = T>>(&self, topics: &[Str], send: impl FnOnce(Vec<Str>) -> F) -> T {
+    pub(crate) async fn join<F: Future<Output = T>>(
+        &self,
+        topics: &[Str],
+        send: impl FnOnce(Vec<Str>) -> F,
+    ) -> T {
         let round = {
             let next = lock(&self.next);
             lock(&next.topics).extend(topics.iter().cloned());

@@ -11,25 +11,25 @@ use crate::failure::{NO_PARTITION, ProxyError};
 use crate::request::{JsonObject, missing, number, wrong};
 use crate::response::{self, HandlerResult};
 
-pub fn no_partition(topic: &str, partition: i32) -> ProxyError {
+pub(crate) fn no_partition(topic: &str, partition: i32) -> ProxyError {
     ProxyError::new(
         NO_PARTITION,
         format!("topic {topic} has no partition {partition}"),
     )
 }
 
-pub async fn names(admin: &Admin) -> HandlerResult {
+pub(crate) async fn names(admin: &Admin) -> HandlerResult {
     let topics = admin.topics().await?;
     let partition_json = topics.iter().filter(|(_, topic)| !topic.is_internal);
     response::v2(&partition_json.map(|(name, _)| name.as_str()).collect())
 }
 
-pub async fn brokers(admin: &Admin) -> HandlerResult {
+pub(crate) async fn brokers(admin: &Admin) -> HandlerResult {
     let metadata = admin.cluster().refresh(Some(&[]), false).await?;
     response::v2(&json!({ "brokers": Value::from_iter(metadata.brokers.keys().copied()) }))
 }
 
-pub async fn topic(admin: &Admin, name: Str) -> HandlerResult {
+pub(crate) async fn topic(admin: &Admin, name: Str) -> HandlerResult {
     let partitions = partitions_json(admin, &name).await?;
     let configs = admin
         .configs(&ConfigResource::Topic(name.clone()), None, false)
@@ -40,7 +40,7 @@ pub async fn topic(admin: &Admin, name: Str) -> HandlerResult {
     response::v2(&json!({ "name": &*name, "configs": Value::from_iter(configs), "partitions": partitions }))
 }
 
-pub async fn partitions(admin: &Admin, name: Str) -> HandlerResult {
+pub(crate) async fn partitions(admin: &Admin, name: Str) -> HandlerResult {
     response::v2(&partitions_json(admin, &name).await?)
 }
 
@@ -54,13 +54,17 @@ async fn partitions_json(admin: &Admin, name: &Str) -> Result<Value, ProxyError>
 }
 
 /// The partition that a segment of a path names.
-pub async fn find(admin: &Admin, topic: &Str, segment: &str) -> Result<(i32, PartitionMetadata), ProxyError> {
+pub(crate) async fn find(
+    admin: &Admin,
+    topic: &Str,
+    segment: &str,
+) -> Result<(i32, PartitionMetadata), ProxyError> {
     let number = number(segment)?;
     let found = admin.topic(topic).await?.partitions.remove(&number);
     Ok((number, found.ok_or_else(|| no_partition(topic, number))?))
 }
 
-pub async fn partition(admin: &Admin, topic: Str, segment: &str) -> HandlerResult {
+pub(crate) async fn partition(admin: &Admin, topic: Str, segment: &str) -> HandlerResult {
     let (number, partition) = find(admin, &topic, segment).await?;
     response::v2(&partition_json(number, &partition))
 }
@@ -74,7 +78,7 @@ fn partition_json(number: i32, partition: &PartitionMetadata) -> Value {
     json!({ "partition": number, "leader": partition.leader, "replicas": replicas })
 }
 
-pub async fn offsets(admin: &Admin, topic: Str, segment: &str) -> HandlerResult {
+pub(crate) async fn offsets(admin: &Admin, topic: Str, segment: &str) -> HandlerResult {
     let topic_partition = (topic.clone(), find(admin, &topic, segment).await?.0);
     let mut offsets = json!({});
     for (name, spec) in [
@@ -90,7 +94,7 @@ pub async fn offsets(admin: &Admin, topic: Str, segment: &str) -> HandlerResult 
 }
 
 /// Creates the topic that a request of version 3, or of Strimzi's, describes. Returns it, and whether it was only validated.
-pub async fn create(admin: &Admin, body: JsonObject<'_>) -> Result<(NewTopic, bool), ProxyError> {
+pub(crate) async fn create(admin: &Admin, body: JsonObject<'_>) -> Result<(NewTopic, bool), ProxyError> {
     body.only(&[
         "topic_name",
         "partitions_count",

@@ -7,14 +7,14 @@ use crate::model::{Metadata, RuleSet};
 use crate::record::Config;
 
 /// The member of a configuration with the level.
-pub const LEVEL: &str = "compatibilityLevel";
+pub(crate) const LEVEL: &str = "compatibilityLevel";
 
 /// The default level.
-pub const DEFAULT_LEVEL: &str = "BACKWARD";
+pub(crate) const DEFAULT_LEVEL: &str = "BACKWARD";
 
 /// Which schemas must be able to read which data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompatibilityLevel {
+pub(crate) struct CompatibilityLevel {
     /// The new schema reads data of earlier ones.
     pub backward: bool,
     /// Earlier schemas read data of the new one.
@@ -25,7 +25,7 @@ pub struct CompatibilityLevel {
 
 impl CompatibilityLevel {
     /// Parses a level's name, in any case.
-    pub fn parse(name: &str) -> Option<CompatibilityLevel> {
+    pub(crate) fn parse(name: &str) -> Option<CompatibilityLevel> {
         let name = name.to_ascii_uppercase();
         let (direction, transitive) = match name.strip_suffix("_TRANSITIVE") {
             Some("NONE") => return None,
@@ -65,7 +65,7 @@ const MEMBERS: [&str; 12] = [
 
 /// Why a change of a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConfigError {
+pub(crate) enum ConfigError {
     /// The level is unknown.
     Level,
     /// A rule set is invalid.
@@ -84,7 +84,7 @@ impl Config {
     }
 
     /// The effective level.
-    pub fn level(&self) -> CompatibilityLevel {
+    pub(crate) fn level(&self) -> CompatibilityLevel {
         let level = self.text(LEVEL).and_then(CompatibilityLevel::parse);
         level.unwrap_or(CompatibilityLevel {
             backward: true,
@@ -94,43 +94,43 @@ impl Config {
     }
 
     /// The level's name.
-    pub fn level_name(&self) -> &str {
+    pub(crate) fn level_name(&self) -> &str {
         self.text(LEVEL).unwrap_or(DEFAULT_LEVEL)
     }
 
     /// Whether a switch is on; the default is off.
-    pub fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         self.0.get(name) == Some(&Value::Bool(true))
     }
 
     /// Whether a switch is on; the default is on.
-    pub fn is_not_off(&self, name: &str) -> bool {
+    pub(crate) fn is_not_off(&self, name: &str) -> bool {
         self.0.get(name) != Some(&Value::Bool(false))
     }
 
     /// The subject that this one is an alias for.
-    pub fn alias(&self) -> Option<&str> {
+    pub(crate) fn alias(&self) -> Option<&str> {
         self.text("alias")
     }
 
     /// The metadata property that groups versions: only versions with the same value are compared.
-    pub fn group(&self) -> Option<&str> {
+    pub(crate) fn group(&self) -> Option<&str> {
         self.text("compatibilityGroup")
     }
 
     /// Whether JSON schemas are compared leniently.
-    pub fn is_lenient(&self) -> bool {
+    pub(crate) fn is_lenient(&self) -> bool {
         self.text("compatibilityPolicy") == Some("LENIENT")
     }
 
     /// Default and override metadata: the schema's own metadata takes precedence over the first, but not the
     /// second.
-    pub fn metadata(&self) -> [Option<Metadata>; 2] {
+    pub(crate) fn metadata(&self) -> [Option<Metadata>; 2] {
         ["defaultMetadata", "overrideMetadata"].map(|name| self.parsed(name))
     }
 
     /// Default and override rules: the schema's own rules take precedence over the first, but not the second.
-    pub fn rules(&self) -> [Option<RuleSet>; 2] {
+    pub(crate) fn rules(&self) -> [Option<RuleSet>; 2] {
         ["defaultRuleSet", "overrideRuleSet"].map(|name| self.parsed(name))
     }
 
@@ -138,7 +138,7 @@ impl Config {
     ///
     /// # Errors
     /// The first invalid member.
-    pub fn changed(&self, change: &Json) -> Result<Config, ConfigError> {
+    pub(crate) fn changed(&self, change: &Json) -> Result<Config, ConfigError> {
         let mut changed = self.clone();
         let level = change.get("compatibility").or_else(|| change.get(LEVEL));
         match level {

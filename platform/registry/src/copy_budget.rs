@@ -18,7 +18,7 @@ const BYTES_PER_SECOND: usize = 1 << 10;
 
 /// A token bucket for the bytes that requests store beyond their free share.
 #[derive(Debug, Default)]
-pub struct CopyBudget {
+pub(crate) struct CopyBudget {
     used_bytes: usize,
     as_of_seconds: usize,
 }
@@ -28,7 +28,7 @@ impl CopyBudget {
     ///
     /// # Errors
     /// If the records exceed the request's free share, and the budget is used up.
-    pub fn charge(
+    pub(crate) fn charge(
         &mut self,
         sent_bytes: usize,
         stored_bytes: usize,

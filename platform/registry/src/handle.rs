@@ -225,20 +225,6 @@ impl Schemas {
         content.await
     }
 
-    /// A schema by its id, with its references, ready to decode values.
-    ///
-    /// # Errors
-    /// If it does not exist.
-    pub async fn decoder(&self, id: i32) -> Result<Decoder, RegistryError> {
-        self.require_schema(id).await?;
-        let find = move |state: &State| {
-            let content = state.content(DEFAULT_CONTEXT, id);
-            let content = content.ok_or_else(|| RegistryError::IdNotFound(id.to_string()))?;
-            decoder(state, "", content)
-        };
-        self.0.query_blocking(find).await
-    }
-
     /// Like [`Schemas::decoder`], for a subject's latest version.
     ///
     /// # Errors

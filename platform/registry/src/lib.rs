@@ -25,16 +25,12 @@ mod tags;
 mod texts;
 mod validator;
 
-use klamm_client::Options;
-use klamm_http::PlatformService;
-
 pub use error::RegistryError;
 pub use handle::{Decoder, Schemas, Subject};
 pub use import::{CopiedVersions, ImportReport, RegistryImport};
+use klamm_client::Options;
 pub use klamm_formats::frame::SchemaKey;
-pub use klamm_formats::json::Json;
-pub use klamm_formats::protobuf::MessageCodec;
-pub use klamm_formats::{SchemaType, avro};
+use klamm_http::PlatformService;
 pub use model::{Reference, SchemaContent, Version};
 pub use records::{DecodedValue, SchemaEncoder};
 pub use registry::SchemaCandidate;

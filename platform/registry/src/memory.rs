@@ -23,7 +23,7 @@ pub fn use_standalone_share() {
 }
 
 /// The memory that the schemas may always have; `None` without a limit.
-pub fn capacity_bytes() -> Option<usize> {
+pub(crate) fn capacity_bytes() -> Option<usize> {
     Some(memory::limit_bytes()? / DIVISOR.get().unwrap_or(&DIVISOR_DEFAULT))
 }
 

@@ -39,7 +39,7 @@ pub struct Metadata {
 }
 
 /// The metadata property with a schema's own version.
-pub const CONFLUENT_VERSION: &str = "confluent:version";
+pub(crate) const CONFLUENT_VERSION: &str = "confluent:version";
 
 impl Metadata {
     /// The value of [`CONFLUENT_VERSION`].
@@ -48,7 +48,7 @@ impl Metadata {
     }
 
     /// A copy without [`CONFLUENT_VERSION`].
-    pub fn without_version(&self) -> Metadata {
+    pub(crate) fn without_version(&self) -> Metadata {
         let mut without = self.clone();
         if let Some(properties) = &mut without.properties {
             properties.remove(CONFLUENT_VERSION);
@@ -58,7 +58,7 @@ impl Metadata {
     }
 
     /// Merges another one into it, which takes precedence.
-    pub fn overridden_by(&self, other: &Metadata) -> Metadata {
+    pub(crate) fn overridden_by(&self, other: &Metadata) -> Metadata {
         fn merged<T: Clone + Extend<I> + IntoIterator<Item = I>, I>(
             under: &Option<T>,
             over: &Option<T>,
@@ -166,7 +166,7 @@ pub struct RuleSet {
 
 impl RuleSet {
     /// Merges another one into it, which takes precedence for rules of the same name.
-    pub fn overridden_by(&self, other: &RuleSet) -> RuleSet {
+    pub(crate) fn overridden_by(&self, other: &RuleSet) -> RuleSet {
         fn merged(under: &Option<Vec<Rule>>, over: &Option<Vec<Rule>>) -> Option<Vec<Rule>> {
             match (under, over) {
                 (Some(under), Some(over)) => {
@@ -286,7 +286,7 @@ pub struct SchemaContent {
 
 impl SchemaContent {
     /// The hash of text, references, metadata and rules.
-    pub fn guid(&self) -> Guid {
+    pub(crate) fn guid(&self) -> Guid {
         let mut md5 = Md5::new();
         md5.update(self.schema.as_bytes());
         for reference in &self.references {

@@ -11,7 +11,7 @@ use crate::model::Version;
 /// A record's key. The order of members matters, since compaction compares bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "keytype", rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum Key {
+pub(crate) enum Key {
     /// A version of a subject; its value is a [`Version`].
     Schema {
         /// The subject.
@@ -69,12 +69,12 @@ pub enum Key {
 /// kept and returned.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Config(pub BTreeMap<String, Value>);
+pub(crate) struct Config(pub BTreeMap<String, Value>);
 
 /// Which operations are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Everything except choosing ids.
     #[serde(rename = "READWRITE")]
     ReadWrite,
@@ -92,7 +92,7 @@ pub enum Mode {
 
 /// The value of a DELETE_SUBJECT record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeletedSubject {
+pub(crate) struct DeletedSubject {
     /// The subject.
     pub subject: String,
     /// The last version to delete.
@@ -102,14 +102,14 @@ pub struct DeletedSubject {
 /// The highest id of each context. Without it, the id of a permanently deleted schema could be reused after
 /// compaction has removed its record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HighestIds {
+pub(crate) struct HighestIds {
     /// The ids, by context.
     pub ids: BTreeMap<String, i32>,
 }
 
 /// A record in decoded form.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Record {
+pub(crate) enum Record {
     /// A version; `None` after a permanent deletion.
     Schema(String, i32, Option<Box<Version>>),
     /// A configuration; `None` after its removal.
@@ -142,7 +142,7 @@ struct ModeValue {
 
 impl Record {
     /// Decodes a record; `None` if its kind is unknown, or it is damaged.
-    pub fn read(key: &[u8], value: Option<&[u8]>) -> Option<Record> {
+    pub(crate) fn read(key: &[u8], value: Option<&[u8]>) -> Option<Record> {
         fn parsed<'a, T: Deserialize<'a>>(value: Option<&'a [u8]>) -> Option<Option<T>> {
             match value {
                 None => Some(None),
@@ -171,7 +171,7 @@ impl Record {
     }
 
     /// Encodes the record as key and value.
-    pub fn write(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+    pub(crate) fn write(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         fn json(value: &impl Serialize) -> Vec<u8> {
             serde_json::to_vec(value).expect("texts, numbers and maps by text can always be written")
         }

@@ -72,7 +72,7 @@ impl SchemaEncoder {
 
 /// A cache of parsed schemas.
 #[derive(Default)]
-pub struct CodecCache(Mutex<CodecEntries>);
+pub(crate) struct CodecCache(Mutex<CodecEntries>);
 
 #[derive(Default)]
 struct CodecEntries {
@@ -92,7 +92,7 @@ impl CodecCache {
         entries
     }
 
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         store: &Store,
         requester: Option<&Requester>,
@@ -135,7 +135,7 @@ impl CodecCache {
         Ok((id, codec))
     }
 
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         store: &Store,
         requester: Option<&Requester>,

@@ -5,12 +5,16 @@
 
 mod changes;
 mod registration;
-pub mod tagging;
+pub(crate) mod tagging;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
+pub(crate) use changes::{
+    change_config, change_mode, delete_config, delete_context, delete_mode, delete_subject, delete_version,
+};
+pub(crate) use registration::register;
 use serde::Deserialize;
 
 use crate::error::RegistryError;
@@ -20,19 +24,14 @@ use crate::schema::{self, ParsedSchema};
 use crate::state::{DeletedFilter, State};
 use crate::subject;
 
-pub use changes::{
-    change_config, change_mode, delete_config, delete_context, delete_mode, delete_subject, delete_version,
-};
-pub use registration::register;
-
 /// How many schemas one schema may refer to, directly or indirectly.
-pub const REFERENCES_MAX: usize = 1000;
+pub(crate) const REFERENCES_MAX: usize = 1000;
 
 /// How long a chain of references may be: each link takes stack, here and in the compiler for imports.
-pub const REFERENCE_DEPTH_MAX: usize = 100;
+pub(crate) const REFERENCE_DEPTH_MAX: usize = 100;
 
 /// A response, and the records that must be written before it is sent.
-pub type Decision<T> = Result<(T, Vec<Record>), RegistryError>;
+pub(crate) type Decision<T> = Result<(T, Vec<Record>), RegistryError>;
 
 /// A schema from a client.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -75,7 +74,11 @@ struct ParsedCandidate {
 ///
 /// # Errors
 /// If a reference no longer exists, or the schema is invalid by today's rules.
-pub fn parse_stored(state: &State, subject: &str, content: &SchemaContent) -> Result<ParsedSchema, String> {
+pub(crate) fn parse_stored(
+    state: &State,
+    subject: &str,
+    content: &SchemaContent,
+) -> Result<ParsedSchema, String> {
     with_references(state, subject, content, |references| {
         schema::parse(content.schema_type, &content.schema, references, false)
     })
@@ -85,7 +88,7 @@ pub fn parse_stored(state: &State, subject: &str, content: &SchemaContent) -> Re
 ///
 /// # Errors
 /// If one is missing, or the error of `parse`.
-pub fn with_references<T>(
+pub(crate) fn with_references<T>(
     state: &State,
     subject: &str,
     content: &SchemaContent,
@@ -241,7 +244,7 @@ fn is_same(state: &State, new: &ParsedCandidate, old: &Version) -> bool {
 ///
 /// # Errors
 /// If the schema is invalid.
-pub fn look_up(
+pub(crate) fn look_up(
     state: &State,
     subject: &str,
     candidate: &SchemaCandidate,
@@ -269,7 +272,7 @@ fn find<'a>(
 ///
 /// # Errors
 /// If the schema is invalid.
-pub fn check(
+pub(crate) fn check(
     state: &State,
     subject: &str,
     candidate: &SchemaCandidate,

@@ -10,7 +10,7 @@ const SHOWN_MAX: usize = 10_240;
 
 /// A parsed schema.
 #[derive(Clone, Debug)]
-pub enum ParsedSchema {
+pub(crate) enum ParsedSchema {
     /// In Avro.
     Avro(avro::Schema),
     /// In JSON Schema.
@@ -23,7 +23,7 @@ pub enum ParsedSchema {
 ///
 /// # Errors
 /// The first error.
-pub fn parse(
+pub(crate) fn parse(
     kind: SchemaType,
     text: &str,
     references: &References,
@@ -44,7 +44,7 @@ pub fn parse(
 
 impl ParsedSchema {
     /// The text to store.
-    pub fn canonical(&self) -> String {
+    pub(crate) fn canonical(&self) -> String {
         match self {
             ParsedSchema::Avro(schema) => schema.canonical(),
             ParsedSchema::Json(schema) => schema.canonical(),
@@ -53,7 +53,7 @@ impl ParsedSchema {
     }
 
     /// A text that is equal for all schemas with the same meaning.
-    pub fn normalised(&self) -> String {
+    pub(crate) fn normalised(&self) -> String {
         match self {
             ParsedSchema::Avro(schema) => schema.normalised(),
             ParsedSchema::Json(schema) => schema.normalised(),
@@ -63,7 +63,7 @@ impl ParsedSchema {
 
     /// The full names of the records or messages that it is for; in JSON Schema, its title. Some clients name subjects
     /// after them.
-    pub fn record_names(&self) -> Vec<String> {
+    pub(crate) fn record_names(&self) -> Vec<String> {
         match self {
             ParsedSchema::Avro(schema) => schema.record_name().into_iter().collect(),
             ParsedSchema::Json(schema) => schema.title().map(str::to_owned).into_iter().collect(),
@@ -72,7 +72,7 @@ impl ParsedSchema {
     }
 
     /// The text in a format that a client requests; the usual one if the format is unknown.
-    pub fn formatted(&self, format: &str) -> String {
+    pub(crate) fn formatted(&self, format: &str) -> String {
         match (self, format) {
             (ParsedSchema::Avro(schema), "resolved") => {
                 schema.resolved().unwrap_or_else(|| schema.canonical())
@@ -138,7 +138,7 @@ fn describe(found: &avro::Incompatibility) -> String {
 }
 
 /// Compares a new schema with an earlier one; returns the violations of a level.
-pub fn compare(
+pub(crate) fn compare(
     new: &ParsedSchema,
     old: &ParsedSchema,
     (version, content): (i32, &SchemaContent),

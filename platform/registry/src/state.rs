@@ -21,11 +21,11 @@ const ENTRY_BYTES: usize = 512;
 const TIMES_JSON: usize = 4;
 
 /// A subject and a version's number.
-pub type VersionKey = (Arc<str>, i32);
+pub(crate) type VersionKey = (Arc<str>, i32);
 
 /// Which versions to include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeletedFilter {
+pub(crate) enum DeletedFilter {
     /// Only existing ones.
     Present,
     /// All.
@@ -36,7 +36,7 @@ pub enum DeletedFilter {
 
 impl DeletedFilter {
     /// The filter for the parameters `deleted` and `deletedOnly`.
-    pub fn of(deleted: bool, only: bool) -> DeletedFilter {
+    pub(crate) fn of(deleted: bool, only: bool) -> DeletedFilter {
         match (deleted, only) {
             (_, true) => DeletedFilter::OnlyDeleted,
             (true, false) => DeletedFilter::WithDeleted,
@@ -45,7 +45,7 @@ impl DeletedFilter {
     }
 
     /// Whether the filter includes a version.
-    pub fn includes(self, deleted: bool) -> bool {
+    pub(crate) fn includes(self, deleted: bool) -> bool {
         match self {
             DeletedFilter::Present => !deleted,
             DeletedFilter::WithDeleted => true,
@@ -71,7 +71,7 @@ struct Context {
 
 /// The whole state of a registry.
 #[derive(Clone, Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     /// The versions of each subject in the order of their numbers.
     subjects: BTreeMap<Arc<str>, Vec<Arc<Version>>>,
     contexts: BTreeMap<String, Context>,
@@ -91,7 +91,7 @@ impl State {
     ///
     /// # Errors
     /// Why the record is ignored. All nodes ignore it.
-    pub fn apply(&mut self, record: Record) -> Result<(), String> {
+    pub(crate) fn apply(&mut self, record: Record) -> Result<(), String> {
         match record {
             Record::Schema(subject, version, Some(value)) => return self.put(&subject, version, *value),
             Record::Schema(subject, version, None) => self.forget(&subject, version),
@@ -135,7 +135,7 @@ impl State {
     }
 
     /// Its approximate memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.entry_bytes + self.texts.total_bytes()
     }
 
@@ -143,7 +143,11 @@ impl State {
     ///
     /// # Errors
     /// [`RegistryError::NotPermitted`], which names the setting.
-    pub fn check_memory(&self, records: &[Record], capacity_bytes: usize) -> Result<(), RegistryError> {
+    pub(crate) fn check_memory(
+        &self,
+        records: &[Record],
+        capacity_bytes: usize,
+    ) -> Result<(), RegistryError> {
         let adds_entry = |record: &Record| match record {
             Record::Schema(_, _, Some(version)) => !version.deleted,
             Record::Config(scope @ Some(_), Some(_)) => !self.configs.contains_key(scope),
@@ -233,7 +237,7 @@ impl State {
     }
 
     /// The versions of a subject.
-    pub fn versions(
+    pub(crate) fn versions(
         &self,
         subject: &str,
         filter: DeletedFilter,
@@ -245,7 +249,7 @@ impl State {
     }
 
     /// A version of a subject; -1 is the latest that is not deleted.
-    pub fn version(&self, subject: &str, number: i32, filter: DeletedFilter) -> Option<&Arc<Version>> {
+    pub(crate) fn version(&self, subject: &str, number: i32, filter: DeletedFilter) -> Option<&Arc<Version>> {
         if number < 0 {
             return self.versions(subject, DeletedFilter::Present).next_back();
         }
@@ -257,7 +261,7 @@ impl State {
     }
 
     /// The same; if no context is named, in any context with such a subject.
-    pub fn version_anywhere(
+    pub(crate) fn version_anywhere(
         &self,
         subject: &str,
         number: i32,
@@ -268,7 +272,7 @@ impl State {
     }
 
     /// The subject itself; for one of the default context, also those with the same name in all others.
-    pub fn scopes_of(&self, subject: &str) -> impl Iterator<Item = String> {
+    pub(crate) fn scopes_of(&self, subject: &str) -> impl Iterator<Item = String> {
         let (context, name) = subject::split(subject);
         let others = (context == DEFAULT_CONTEXT).then_some(&self.named_contexts);
         let others = others.into_iter().flatten();
@@ -277,7 +281,7 @@ impl State {
     }
 
     /// Whether a subject, or any subject of a context, has such versions.
-    pub fn has(&self, subject: &str, filter: DeletedFilter) -> bool {
+    pub(crate) fn has(&self, subject: &str, filter: DeletedFilter) -> bool {
         if subject::split(subject).1.is_empty() && !self.subjects.contains_key(subject) {
             let within = self.within(Some(subject));
             return within.iter().any(|subject| self.has_versions(subject, filter));
@@ -290,7 +294,7 @@ impl State {
     }
 
     /// One subject, all subjects of a context, or all.
-    pub fn within(&self, scope: Option<&str>) -> Vec<Arc<str>> {
+    pub(crate) fn within(&self, scope: Option<&str>) -> Vec<Arc<str>> {
         let subjects = self.subjects.keys();
         let Some(scope) = scope else {
             return subjects
@@ -309,7 +313,7 @@ impl State {
     }
 
     /// Subjects with a prefix; a leading `:*:` means every context.
-    pub fn with_prefix(&self, prefix: &str) -> Vec<&Arc<str>> {
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Vec<&Arc<str>> {
         if let Some(name) = prefix.strip_prefix(subject::ANY_CONTEXT) {
             let all = self.subjects.keys();
             return all
@@ -324,7 +328,7 @@ impl State {
     }
 
     /// The schema with this id.
-    pub fn content(&self, context: &str, id: i32) -> Option<&SchemaContent> {
+    pub(crate) fn content(&self, context: &str, id: i32) -> Option<&SchemaContent> {
         let (subject, version) = self.contexts.get(context)?.ids.get(&id)?.first()?;
         Some(
             &self
@@ -334,12 +338,12 @@ impl State {
     }
 
     /// The id of a schema.
-    pub fn id_of(&self, context: &str, guid: Guid) -> Option<i32> {
+    pub(crate) fn id_of(&self, context: &str, guid: Guid) -> Option<i32> {
         self.contexts.get(context)?.guids.get(&guid).copied()
     }
 
     /// The versions with this id.
-    pub fn versions_of(&self, context: &str, id: i32) -> impl Iterator<Item = &Arc<Version>> {
+    pub(crate) fn versions_of(&self, context: &str, id: i32) -> impl Iterator<Item = &Arc<Version>> {
         let versions = self
             .contexts
             .get(context)
@@ -349,7 +353,7 @@ impl State {
     }
 
     /// The context to look up an id in: that of the subject, or the first in which a subject of this name has the id.
-    pub fn context_with(&self, id: i32, subject: Option<&str>) -> Option<String> {
+    pub(crate) fn context_with(&self, id: i32, subject: Option<&str>) -> Option<String> {
         let subject = subject.unwrap_or_default();
         let (context, name) = subject::split(subject);
         let has = |context: &str| self.versions_of(context, id).next().is_some();
@@ -366,13 +370,13 @@ impl State {
     }
 
     /// The highest id ever given in a context.
-    pub fn max_id(&self, context: &str) -> i32 {
+    pub(crate) fn max_id(&self, context: &str) -> i32 {
         let of = |name: &str| self.contexts.get(name).map_or(0, |context| context.max_id);
         of(context).max(of(ALL_CONTEXTS))
     }
 
     /// The highest ids of all contexts.
-    pub fn ids(&self) -> HighestIds {
+    pub(crate) fn ids(&self) -> HighestIds {
         let ids = self.contexts.iter();
         let ids = ids.map(|(name, context)| (name.clone(), context.max_id));
         HighestIds {
@@ -381,12 +385,17 @@ impl State {
     }
 
     /// Names of all contexts.
-    pub fn contexts(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn contexts(&self) -> impl Iterator<Item = &str> {
         std::iter::once(DEFAULT_CONTEXT).chain(self.named_contexts.iter().map(String::as_str))
     }
 
     /// The schemas, by context and id, that refer to a version; soft-deleted ones only with that filter.
-    pub fn referenced_by(&self, subject: &str, version: i32, filter: DeletedFilter) -> Vec<(String, i32)> {
+    pub(crate) fn referenced_by(
+        &self,
+        subject: &str,
+        version: i32,
+        filter: DeletedFilter,
+    ) -> Vec<(String, i32)> {
         let schemas = self.referenced_by.get(&(Arc::from(subject), version));
         let schemas = schemas.into_iter().flatten();
         let is_meant = |(context, id): &&(String, i32)| {
@@ -397,7 +406,7 @@ impl State {
     }
 
     /// Resolves an alias. Returns any other subject unchanged.
-    pub fn resolve_alias(&self, raw: &str) -> String {
+    pub(crate) fn resolve_alias(&self, raw: &str) -> String {
         let subject = subject::normalise(raw);
         match self.config(Some(&subject)).and_then(Config::alias) {
             Some(alias) => subject::resolve_reference(&subject, alias),
@@ -406,7 +415,7 @@ impl State {
     }
 
     /// The aliases that begin with a prefix, by the subjects that they stand for.
-    pub fn aliases(&self, prefix: &str) -> BTreeMap<String, Vec<&str>> {
+    pub(crate) fn aliases(&self, prefix: &str) -> BTreeMap<String, Vec<&str>> {
         let begins = |alias: &str| match prefix.strip_prefix(subject::ANY_CONTEXT) {
             Some(name) => subject::split(alias).1.starts_with(name),
             None => {
@@ -429,17 +438,17 @@ impl State {
     }
 
     /// The configuration of exactly this subject or context, or of all.
-    pub fn config(&self, scope: Option<&str>) -> Option<&Config> {
+    pub(crate) fn config(&self, scope: Option<&str>) -> Option<&Config> {
         self.configs.get(&scope.map(str::to_owned))
     }
 
     /// The mode of exactly this subject or context, or of all.
-    pub fn mode(&self, scope: Option<&str>) -> Option<Mode> {
+    pub(crate) fn mode(&self, scope: Option<&str>) -> Option<Mode> {
         self.modes.get(&scope.map(str::to_owned)).copied()
     }
 
     /// Subjects with a mode of their own inside a scope.
-    pub fn modes_within(&self, scope: Option<&str>) -> Vec<String> {
+    pub(crate) fn modes_within(&self, scope: Option<&str>) -> Vec<String> {
         let context = scope.map_or(DEFAULT_CONTEXT, subject::context_of);
         let modes = self.modes.keys().flatten();
         modes
@@ -449,7 +458,7 @@ impl State {
     }
 
     /// The effective configuration of a subject: its own, completed by that of its context or the global one.
-    pub fn config_for(&self, subject: Option<&str>) -> Config {
+    pub(crate) fn config_for(&self, subject: Option<&str>) -> Config {
         let mut found = Config::default();
         let inherited = outer_scopes(subject).find_map(|scope| self.config(scope.as_deref()));
         for config in [inherited, subject.and_then(|_| self.config(subject))] {
@@ -464,7 +473,7 @@ impl State {
     }
 
     /// The effective mode of a subject.
-    pub fn mode_for(&self, subject: Option<&str>) -> Mode {
+    pub(crate) fn mode_for(&self, subject: Option<&str>) -> Mode {
         let own = subject.and_then(|_| self.mode(subject));
         own.or_else(|| outer_scopes(subject).find_map(|scope| self.mode(scope.as_deref())))
             .unwrap_or(Mode::ReadWrite)

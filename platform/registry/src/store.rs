@@ -27,7 +27,7 @@ use crate::registry::Decision;
 use crate::state::State;
 
 /// The default topic of Confluent's registry.
-pub const TOPIC: Str = Str::from_static("_schemas");
+pub(crate) const TOPIC: Str = Str::from_static("_schemas");
 
 /// All registries on one topic share this id, and so compete for the same claim.
 const TRANSACTIONAL_ID: Str = Str::from_static("klamm-registry");
@@ -55,7 +55,7 @@ const UNLOCKED_ATTEMPTS: usize = 5;
 
 /// The registry's state, with the reader and the writer of its topic. Clones share them.
 #[derive(Clone)]
-pub struct Store(Arc<StoreState>);
+pub(crate) struct Store(Arc<StoreState>);
 
 struct StoreState {
     options: Options,
@@ -108,7 +108,7 @@ fn store_error(error: &Error) -> RegistryError {
 
 impl Store {
     /// A store that has not started yet.
-    pub fn new(options: Options) -> Store {
+    pub(crate) fn new(options: Options) -> Store {
         Store(Arc::new(StoreState {
             options,
             state: RwLock::default(),
@@ -127,7 +127,7 @@ impl Store {
     ///
     /// # Errors
     /// If no broker responds.
-    pub async fn cluster(&self) -> Result<Cluster, RegistryError> {
+    pub(crate) async fn cluster(&self) -> Result<Cluster, RegistryError> {
         let mut cluster = self.0.cluster.lock().await;
         if let Some(cluster) = &*cluster {
             return Ok(cluster.clone());
@@ -142,7 +142,7 @@ impl Store {
     ///
     /// # Errors
     /// If no broker responds.
-    pub async fn has_topic(&self) -> Result<bool, RegistryError> {
+    pub(crate) async fn has_topic(&self) -> Result<bool, RegistryError> {
         match self.cluster().await?.leader(&TOPIC, 0).await {
             Ok(_) => Ok(true),
             Err(Error::NoTopic { .. }) => Ok(false),
@@ -155,7 +155,7 @@ impl Store {
     ///
     /// # Errors
     /// The query's own error, or that of reading the topic.
-    pub async fn query<T>(
+    pub(crate) async fn query<T>(
         &self,
         run_query: impl Fn(&State) -> Result<T, RegistryError>,
     ) -> Result<T, RegistryError> {
@@ -182,7 +182,7 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::query`].
-    pub async fn query_blocking<T: Send + 'static>(
+    pub(crate) async fn query_blocking<T: Send + 'static>(
         &self,
         run_query: impl Fn(&State) -> Result<T, RegistryError> + Send + Sync + 'static,
     ) -> Result<T, RegistryError> {
@@ -196,7 +196,7 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::query`].
-    pub async fn query_or_parse<T: Send + 'static>(
+    pub(crate) async fn query_or_parse<T: Send + 'static>(
         &self,
         needs_parsing: bool,
         run_query: impl Fn(&State) -> Result<T, RegistryError> + Send + Sync + 'static,
@@ -271,12 +271,12 @@ impl Store {
     }
 
     /// Whether the latest failure to read the topic was for a lack of rights.
-    pub fn was_denied(&self) -> bool {
+    pub(crate) fn was_denied(&self) -> bool {
         self.0.was_denied.load(Ordering::Relaxed)
     }
 
     /// Starts again from an empty state.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.position.send_modify(|position| {
             *self.0.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::default();
             position.offset = 0;
@@ -319,7 +319,7 @@ impl Store {
     ///
     /// # Errors
     /// The decision's own error, or that of reading or writing the topic.
-    pub async fn change<T: Send + 'static>(
+    pub(crate) async fn change<T: Send + 'static>(
         &self,
         decide: impl Fn(&State) -> Decision<T> + Send + Sync + 'static,
     ) -> Result<T, RegistryError> {
@@ -331,7 +331,7 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::change`] and of [`CopyBudget::charge`].
-    pub async fn change_for<T: Send + 'static>(
+    pub(crate) async fn change_for<T: Send + 'static>(
         &self,
         mut sent_bytes: Option<usize>,
         decide: impl Fn(&State) -> Decision<T> + Send + Sync + 'static,

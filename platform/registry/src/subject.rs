@@ -4,16 +4,16 @@
 //! The rest of this crate uses subjects in their shortest form, as [`normalise`] returns it.
 
 /// The context of subjects without a named one.
-pub const DEFAULT_CONTEXT: &str = ".";
+pub(crate) const DEFAULT_CONTEXT: &str = ".";
 
 /// The context whose configuration and mode are the defaults for all others.
-pub const GLOBAL_CONTEXT: &str = ".__GLOBAL";
+pub(crate) const GLOBAL_CONTEXT: &str = ".__GLOBAL";
 
 /// Means every context, at the beginning of a prefix.
-pub const ANY_CONTEXT: &str = ":*:";
+pub(crate) const ANY_CONTEXT: &str = ":*:";
 
 /// Splits a subject into its context and its name there.
-pub fn split(subject: &str) -> (&str, &str) {
+pub(crate) fn split(subject: &str) -> (&str, &str) {
     match subject.strip_prefix(':').filter(|rest| rest.starts_with('.')) {
         Some(rest) => rest.split_once(':').unwrap_or((rest, "")),
         None => (DEFAULT_CONTEXT, subject),
@@ -21,7 +21,7 @@ pub fn split(subject: &str) -> (&str, &str) {
 }
 
 /// The subject for a name in a context.
-pub fn join(context: &str, name: &str) -> String {
+pub(crate) fn join(context: &str, name: &str) -> String {
     if context == DEFAULT_CONTEXT {
         name.to_owned()
     } else {
@@ -30,18 +30,18 @@ pub fn join(context: &str, name: &str) -> String {
 }
 
 /// The shortest form.
-pub fn normalise(subject: &str) -> String {
+pub(crate) fn normalise(subject: &str) -> String {
     let (context, name) = split(subject);
     join(context, name)
 }
 
 /// The context of a subject.
-pub fn context_of(subject: &str) -> &str {
+pub(crate) fn context_of(subject: &str) -> &str {
     split(subject).0
 }
 
 /// The subject that a schema of `parent` refers to: without a context, it is in the same one.
-pub fn resolve_reference(parent: &str, subject: &str) -> String {
+pub(crate) fn resolve_reference(parent: &str, subject: &str) -> String {
     match split(subject) {
         (DEFAULT_CONTEXT, name) => join(context_of(parent), name),
         (context, name) => join(context, name),
@@ -52,7 +52,7 @@ pub fn resolve_reference(parent: &str, subject: &str) -> String {
 ///
 /// # Errors
 /// If the name has a colon inside.
-pub fn context(raw: &str) -> Result<String, String> {
+pub(crate) fn context(raw: &str) -> Result<String, String> {
     let bare = raw.strip_prefix(':').unwrap_or(raw);
     let bare = bare.strip_suffix(':').unwrap_or(bare);
     if bare.contains(':') {
@@ -66,12 +66,12 @@ pub fn context(raw: &str) -> Result<String, String> {
 }
 
 /// Whether schemas can be registered under a subject.
-pub fn is_valid(subject: &str) -> bool {
+pub(crate) fn is_valid(subject: &str) -> bool {
     is_valid_scope(subject) && context_of(subject) != GLOBAL_CONTEXT
 }
 
 /// Whether a subject or a context can have a configuration and a mode.
-pub fn is_valid_scope(subject: &str) -> bool {
+pub(crate) fn is_valid_scope(subject: &str) -> bool {
     let name = split(subject).1;
     !subject.chars().any(char::is_control) && !matches!(name, "__GLOBAL" | "__EMPTY")
 }

@@ -30,7 +30,7 @@ enum BranchNaming {
 /// A record or a field, with tags.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Tagged {
+pub(crate) struct Tagged {
     schema_entity: Entity,
     #[serde(default)]
     pub tags: Vec<String>,
@@ -64,7 +64,7 @@ enum EntityType {
 ///
 /// # Errors
 /// If the path of one is too long.
-pub fn find(schema: &ParsedSchema) -> Result<Vec<Tagged>, String> {
+pub(crate) fn find(schema: &ParsedSchema) -> Result<Vec<Tagged>, String> {
     let (mut found, mut is_whole) = (Vec::new(), true);
     walk(schema, BranchNaming::ByNumber, &mut |path, is_field, tags| {
         if tags.is_empty() {
@@ -92,7 +92,7 @@ pub fn find(schema: &ParsedSchema) -> Result<Vec<Tagged>, String> {
 }
 
 /// A schema after a change of its tags.
-pub struct RetaggedSchema {
+pub(crate) struct RetaggedSchema {
     pub text: String,
     /// A path that the schema does not have.
     pub unmatched: Option<String>,
@@ -102,7 +102,11 @@ pub struct RetaggedSchema {
 ///
 /// # Errors
 /// If a path without a namespace fits several records.
-pub fn change(schema: &ParsedSchema, added: &[Tagged], removed: &[Tagged]) -> Result<RetaggedSchema, String> {
+pub(crate) fn change(
+    schema: &ParsedSchema,
+    added: &[Tagged],
+    removed: &[Tagged],
+) -> Result<RetaggedSchema, String> {
     let lists = [added, removed];
     // The full paths that each path of the request may stand for.
     let mut full_paths: BTreeMap<(bool, String), BTreeSet<String>> = BTreeMap::new();
@@ -165,7 +169,7 @@ fn amend(tags: &mut Vec<String>, added: &[String], removed: &[String]) {
 ///
 /// # Errors
 /// If it is unclear which field a tag belongs to.
-pub fn propagate(old: &ParsedSchema, new: &ParsedSchema) -> Result<String, String> {
+pub(crate) fn propagate(old: &ParsedSchema, new: &ParsedSchema) -> Result<String, String> {
     if !matches!((old, new), (ParsedSchema::Json(_), ParsedSchema::Json(_))) {
         return Ok(change(new, &find(old)?, &[])?.text);
     }

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default)]
-pub struct SchemaTexts {
+pub(crate) struct SchemaTexts {
     /// The number of versions with each text. Snapshots and caches hold references too, so the `Arc` cannot count.
     versions: BTreeMap<Arc<str>, usize>,
     bytes: usize,
@@ -13,7 +13,7 @@ pub struct SchemaTexts {
 
 impl SchemaTexts {
     /// Counts a version with this text, and returns the shared copy.
-    pub fn add_version(&mut self, text: &Arc<str>) -> Arc<str> {
+    pub(crate) fn add_version(&mut self, text: &Arc<str>) -> Arc<str> {
         let entry = self.versions.entry(Arc::clone(text));
         let shared = Arc::clone(entry.key());
         let versions = entry.or_default();
@@ -25,7 +25,7 @@ impl SchemaTexts {
     }
 
     /// Drops the text with its last version.
-    pub fn remove_version(&mut self, text: &Arc<str>) {
+    pub(crate) fn remove_version(&mut self, text: &Arc<str>) {
         if let Entry::Occupied(mut versions) = self.versions.entry(Arc::clone(text)) {
             *versions.get_mut() -= 1;
             if *versions.get() == 0 {
@@ -35,7 +35,7 @@ impl SchemaTexts {
         }
     }
 
-    pub fn total_bytes(&self) -> usize {
+    pub(crate) fn total_bytes(&self) -> usize {
         self.bytes
     }
 }

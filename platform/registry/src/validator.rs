@@ -27,7 +27,7 @@ pub struct SchemaValidator {
 }
 
 /// The id and content of the schema that a record names.
-pub fn find(key: SchemaKey, state: &State) -> Option<(i32, &SchemaContent)> {
+pub(crate) fn find(key: SchemaKey, state: &State) -> Option<(i32, &SchemaContent)> {
     let id = match key {
         SchemaKey::Id(id) => id,
         SchemaKey::Guid(guid) => state.id_of(DEFAULT_CONTEXT, Guid::from(guid))?,

@@ -8,18 +8,18 @@ use crate::types::Type;
 use crate::value::Value;
 
 /// The topic of the stream `KSQL_PROCESSING_LOG`.
-pub const PROCESSING_LOG_TOPIC: &str = "default_ksql_processing_log";
+pub(crate) const PROCESSING_LOG_TOPIC: &str = "default_ksql_processing_log";
 
 /// The kind of window in a windowed key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WindowKind {
+pub(crate) enum WindowKind {
     Tumbling { size_ms: i64 },
     Hopping { size_ms: i64 },
     Session,
 }
 
 impl WindowKind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             WindowKind::Tumbling { .. } => "TUMBLING",
             WindowKind::Hopping { .. } => "HOPPING",
@@ -29,12 +29,12 @@ impl WindowKind {
 
     /// How many bytes the window takes at the end of a record's key: 8 for its start, and for a session 8
     /// more for its end.
-    pub fn key_bytes(self) -> usize {
+    pub(crate) fn key_bytes(self) -> usize {
         if self == WindowKind::Session { 16 } else { 8 }
     }
 
     /// `None` for sessions, whose lengths differ.
-    pub fn size_ms(self) -> Option<i64> {
+    pub(crate) fn size_ms(self) -> Option<i64> {
         match self {
             WindowKind::Tumbling { size_ms } | WindowKind::Hopping { size_ms } => Some(size_ms),
             WindowKind::Session => None,
@@ -44,14 +44,14 @@ impl WindowKind {
 
 /// A column with headers of the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeaderColumn {
+pub(crate) struct HeaderColumn {
     pub name: String,
     /// A header's key; `None` for all headers.
     pub key: Option<String>,
 }
 
 impl HeaderColumn {
-    pub fn ty(&self) -> Type {
+    pub(crate) fn ty(&self) -> Type {
         if self.key.is_some() {
             return Type::Bytes;
         }
@@ -64,14 +64,14 @@ impl HeaderColumn {
 
 /// A column with the record's time, used instead of the record's own timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TimestampColumn {
+pub(crate) struct TimestampColumn {
     pub name: String,
     pub pattern: Option<String>,
 }
 
 /// A stream or table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataSource {
+pub(crate) struct DataSource {
     pub name: String,
     pub kind: SourceKind,
     pub topic: String,
@@ -94,19 +94,19 @@ pub struct DataSource {
 
 impl DataSource {
     /// How many pseudo columns follow the declared ones in an input row.
-    pub fn pseudo_columns(&self) -> usize {
+    pub(crate) fn pseudo_columns(&self) -> usize {
         if self.window.is_some() { 5 } else { 3 }
     }
 
     /// Returns the ROWTIME of an input row.
-    pub fn row_time(&self, row: &[Value]) -> Option<i64> {
+    pub(crate) fn row_time(&self, row: &[Value]) -> Option<i64> {
         row.get(self.key.len() + self.value.len() + self.headers.len())?
             .as_i64()
     }
 
     /// Returns the partition and offset of an input row. In such a row, ROWTIME, ROWPARTITION and ROWOFFSET follow the
     /// declared columns.
-    pub fn partition_and_offset(&self, row: &[Value]) -> (i32, i64) {
+    pub(crate) fn partition_and_offset(&self, row: &[Value]) -> (i32, i64) {
         match row.get(self.key.len() + self.value.len() + self.headers.len()..) {
             Some([_, Value::Integer(partition), Value::BigInt(offset), ..]) => (*partition, *offset),
             _ => (0, 0),
@@ -115,7 +115,7 @@ impl DataSource {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     pub sources: BTreeMap<String, DataSource>,
     pub types: BTreeMap<String, Type>,
     /// The queries that read each stream or table.
@@ -125,12 +125,12 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub fn get(&self, name: &str) -> Option<&DataSource> {
+    pub(crate) fn get(&self, name: &str) -> Option<&DataSource> {
         self.sources.get(name)
     }
 
     /// Returns a "did you mean" text if a source has this name in another letter case.
-    pub fn hint(&self, name: &str) -> String {
+    pub(crate) fn hint(&self, name: &str) -> String {
         let meant = self.sources.keys().find(|known| known.eq_ignore_ascii_case(name));
         match meant {
             None => String::new(),

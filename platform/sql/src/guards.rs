@@ -27,7 +27,7 @@ fn is_system_topic(topic: &str) -> bool {
 }
 
 /// Rejects to write to a topic that statements may only read. `what` is the verb for the message.
-pub fn check_writable(topic: &str, what: &str) -> Result<(), String> {
+pub(crate) fn check_writable(topic: &str, what: &str) -> Result<(), String> {
     if is_system_topic(topic) || topic == PROCESSING_LOG_TOPIC {
         return Err(format!("Cannot {what} read-only topic: {topic}"));
     }
@@ -35,7 +35,7 @@ pub fn check_writable(topic: &str, what: &str) -> Result<(), String> {
 }
 
 /// Rejects to delete a topic that is still needed.
-pub fn check_deletable(catalog: &Catalog, source: &DataSource) -> Result<(), String> {
+pub(crate) fn check_deletable(catalog: &Catalog, source: &DataSource) -> Result<(), String> {
     let topic = &source.topic;
     if is_system_topic(topic) {
         return Err(format!("Cannot delete read-only topic: {topic}"));
@@ -67,7 +67,7 @@ fn expressions(query: &Query) -> impl Iterator<Item = &Expression> {
 
 /// Rejects a table function in a CASE, which would run for the rows of all branches. Also rejects a constant pattern for
 /// text or times that is invalid, or that would not give Java's result.
-pub fn check_expressions(statement: &Statement, context: &EvalContext) -> Result<(), String> {
+pub(crate) fn check_expressions(statement: &Statement, context: &EvalContext) -> Result<(), String> {
     let all: Vec<&Expression> = match statement {
         Statement::Select(query) | Statement::Insert { query, .. } => expressions(query).collect(),
         Statement::CreateAs(create) => expressions(&create.query).collect(),
@@ -130,7 +130,7 @@ fn check_pattern(call: &FunctionCall, context: &EvalContext) -> Result<(), Strin
 }
 
 /// Rejects arithmetic with the literal NULL: its result is NULL for each row.
-pub fn check_null_arithmetic(query: &Query) -> Result<(), String> {
+pub(crate) fn check_null_arithmetic(query: &Query) -> Result<(), String> {
     let mut found = None;
     for expression in expressions(query) {
         expression.visit(&mut |part| {
@@ -148,7 +148,7 @@ pub fn check_null_arithmetic(query: &Query) -> Result<(), String> {
 
 /// Rejects the query of a statement like `CREATE STREAM AS SELECT` if one of its clauses would not have the effect that
 /// it states.
-pub fn check_persistent_query(query: &Query, statement: &str) -> Result<(), String> {
+pub(crate) fn check_persistent_query(query: &Query, statement: &str) -> Result<(), String> {
     if query.limit.is_some() {
         return Err(format!("{statement} statements don't support LIMIT clause."));
     }
@@ -156,7 +156,7 @@ pub fn check_persistent_query(query: &Query, statement: &str) -> Result<(), Stri
 }
 
 /// Rejects WITH properties that would not be applied to the topic.
-pub fn check_topic_properties(properties: &WithProperties, topic: &TopicSpec) -> Result<(), String> {
+pub(crate) fn check_topic_properties(properties: &WithProperties, topic: &TopicSpec) -> Result<(), String> {
     if topic.retention_ms.is_some() && !topic.expires() {
         return Err(
             "Invalid config variable in the WITH clause: RETENTION_MS. Non-windowed tables do not support retention."
@@ -174,7 +174,7 @@ pub fn check_topic_properties(properties: &WithProperties, topic: &TopicSpec) ->
 }
 
 /// Checks that CREATE OR REPLACE only appends columns, because running queries keep using the earlier definition.
-pub fn check_appended_columns(old: &DataSource, new: &DataSource) -> Result<(), String> {
+pub(crate) fn check_appended_columns(old: &DataSource, new: &DataSource) -> Result<(), String> {
     let name = &old.name;
     if let Some(query) = &old.query {
         return Err(format!(

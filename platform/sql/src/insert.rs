@@ -24,7 +24,7 @@ const VALUES_STEPS: usize = 100 << 20;
 ///
 /// # Errors
 /// Returns ksqlDB's error messages.
-pub fn record_from_values(
+pub(crate) fn record_from_values(
     catalog: &Catalog,
     target: &str,
     columns: &[String],
@@ -86,7 +86,7 @@ pub fn record_from_values(
 ///
 /// # Errors
 /// If a member is no column, or does not fit its column.
-pub fn record_from_json(
+pub(crate) fn record_from_json(
     catalog: &Catalog,
     target: &str,
     line: &[u8],
@@ -106,7 +106,7 @@ pub fn record_from_json(
 }
 
 /// Returns the name that an identifier denotes: unchanged if it is quoted, otherwise in upper case.
-pub fn identifier(text: &str) -> String {
+pub(crate) fn identifier(text: &str) -> String {
     let unquoted = |quote: &str| {
         let name = text.strip_prefix(quote)?.strip_suffix(quote)?;
         Some(name.replace(&quote.repeat(2), quote))

@@ -24,7 +24,7 @@ mod value;
 
 pub use language::{ScriptStatement, StatementKind, Variables, intent, keywords, script, script_file, split};
 pub use server::{
-    ConnectClient, QueryProgress, TaskAccount, fault_counts, part, part_for, query_progress, task_accounts,
+    ConnectClient, QueryProgress, TaskAccount, fault_counts, part, query_progress, task_accounts,
 };
 pub use settings::check_property;
 

@@ -34,14 +34,14 @@ const SPANS_MAX: usize = 10_000;
 
 /// A single key or a key range of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeySpan {
+pub(crate) enum KeySpan {
     Key(Vec<u8>),
     /// From a key (inclusive) to a later one (exclusive).
     Range(Vec<u8>, Vec<u8>),
 }
 
 /// The key of a row in the store; `None` if the values do not have the types of the columns.
-pub fn stored_key(key: &[Value], columns: &[Column], window: Option<WindowBounds>) -> Option<Vec<u8>> {
+pub(crate) fn stored_key(key: &[Value], columns: &[Column], window: Option<WindowBounds>) -> Option<Vec<u8>> {
     let mut bytes = vec![ROW_KEY_PREFIX];
     for (value, column) in key.iter().zip(columns) {
         encode(&mut bytes, value, &column.ty)?;
@@ -118,7 +118,7 @@ fn encode(out: &mut Vec<u8>, value: &Value, ty: &Type) -> Option<()> {
 
 /// Returns the ordered key spans that contain all rows that a pull query can return. The query still filters these
 /// rows.
-pub fn key_spans(root: &PlanNode, source: &DataSource, now_ms: i64) -> Vec<KeySpan> {
+pub(crate) fn key_spans(root: &PlanNode, source: &DataSource, now_ms: i64) -> Vec<KeySpan> {
     let all = || vec![KeySpan::Range(vec![ROW_KEY_PREFIX], vec![ROW_KEY_PREFIX + 1])];
     let PlanNode::Select(inner, _) = root else {
         return all();

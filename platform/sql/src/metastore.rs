@@ -17,7 +17,7 @@ const QUERIES_MAX: usize = 2000;
 
 /// A persistent query, which runs until it is terminated.
 #[derive(Clone, Debug)]
-pub struct PersistentQuery {
+pub(crate) struct PersistentQuery {
     pub id: String,
     pub statement: String,
     /// The stream or table that it writes to.
@@ -50,7 +50,7 @@ impl PersistentQuery {
 /// A command without them has the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct CommandFacts {
+pub(crate) struct CommandFacts {
     /// Whether joins repartition the sources that SQL has not written.
     pub repartitions_joins: bool,
     /// The `retention.ms` that the statement gives a new topic for its result.
@@ -67,7 +67,7 @@ pub struct CommandFacts {
 
 impl CommandFacts {
     /// Takes over the facts that the state and the results of a replaced query depend on.
-    pub fn keep_plan_of(&mut self, replaced: &CommandFacts) {
+    pub(crate) fn keep_plan_of(&mut self, replaced: &CommandFacts) {
         self.repartitions_joins = replaced.repartitions_joins;
         self.unplaced_sources.clone_from(&replaced.unplaced_sources);
         self.reads_one_partition = replaced.reads_one_partition;
@@ -80,7 +80,7 @@ impl CommandFacts {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Metastore {
+pub(crate) struct Metastore {
     pub catalog: Catalog,
     pub queries: BTreeMap<String, PersistentQuery>,
     /// The topics that terminated queries have written. They may still have the records of several tasks mixed.
@@ -99,7 +99,7 @@ pub struct Metastore {
 /// Two nodes may accept statements at the same time, of which only the first can succeed. So the checks against the
 /// metastore also run in a replay, and have to decide as they did at first. Put any other check under `is_new`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommandRules {
+pub(crate) struct CommandRules {
     /// Whether the statement is not stored yet.
     pub is_new: bool,
     /// Whether topics and appended columns are checked against the catalog.
@@ -124,7 +124,7 @@ impl Default for CommandRules {
 
 /// The effects of a statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StatementEffects {
+pub(crate) struct StatementEffects {
     /// The message for the client.
     pub message: String,
     /// A topic that must exist before the statement is accepted.
@@ -153,7 +153,7 @@ fn capitalized_name(kind: SourceKind) -> &'static str {
 }
 
 /// Whether a statement changes the metastore, and so has to go through the command topic.
-pub fn changes_metastore(statement: &Statement) -> bool {
+pub(crate) fn changes_metastore(statement: &Statement) -> bool {
     matches!(
         statement,
         Statement::Create(_)
@@ -173,7 +173,7 @@ impl Metastore {
     ///
     /// # Errors
     /// Returns ksqlDB's error messages, and leaves the metastore unchanged.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         statement: &Statement,
         text: &str,
@@ -588,12 +588,12 @@ impl Metastore {
     }
 
     /// Whether any of these sources is derived from the processing log, directly or through a chain of queries.
-    pub fn is_fed_by_log(&self, sources: &[String]) -> bool {
+    pub(crate) fn is_fed_by_log(&self, sources: &[String]) -> bool {
         self.feeding_topics(sources).contains(PROCESSING_LOG_TOPIC)
     }
 
     /// Returns a warning if a query's results return to one of its sources, directly or through other queries.
-    pub fn loop_warning(&self, id: &str) -> Option<String> {
+    pub(crate) fn loop_warning(&self, id: &str) -> Option<String> {
         let query = self.queries.get(id)?;
         let is_fed = |name: &&String| {
             let topics = self.feeding_topics(std::slice::from_ref(*name));
@@ -631,7 +631,7 @@ impl Metastore {
     ///
     /// # Errors
     /// If there is none.
-    pub fn source(&self, name: &str) -> Result<&DataSource, String> {
+    pub(crate) fn source(&self, name: &str) -> Result<&DataSource, String> {
         self.catalog
             .get(name)
             .ok_or_else(|| format!("Could not find STREAM/TABLE '{name}' in the Metastore"))

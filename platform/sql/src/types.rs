@@ -4,15 +4,15 @@ use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
 /// The highest precision of a decimal. ksqlDB has no limit; this one keeps arithmetic cheap.
-pub const PRECISION_MAX: u32 = 1000;
+pub(crate) const PRECISION_MAX: u32 = 1000;
 
 /// The maximum number of nodes in a type's tree. Each level of nested structs can multiply the number, both in an
 /// expression and in a schema.
-pub const TYPE_NODES_MAX: usize = 10_000;
+pub(crate) const TYPE_NODES_MAX: usize = 10_000;
 
 /// An SQL type.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Type {
+pub(crate) enum Type {
     Boolean,
     /// 32 bits.
     Integer,
@@ -35,18 +35,18 @@ pub enum Type {
 
 /// The precision and scale of a decimal: all digits, and those after the point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct DecimalDigits {
+pub(crate) struct DecimalDigits {
     pub precision: u32,
     pub scale: u32,
 }
 
 impl DecimalDigits {
-    pub const fn new(precision: u32, scale: u32) -> DecimalDigits {
+    pub(crate) const fn new(precision: u32, scale: u32) -> DecimalDigits {
         DecimalDigits { precision, scale }
     }
 
     /// Returns a precision and scale that can hold every value of both.
-    pub fn common(self, other: DecimalDigits) -> DecimalDigits {
+    pub(crate) fn common(self, other: DecimalDigits) -> DecimalDigits {
         let scale = self.scale.max(other.scale);
         let whole = (self.precision - self.scale).max(other.precision - other.scale);
         DecimalDigits::new(whole + scale, scale)
@@ -55,26 +55,26 @@ impl DecimalDigits {
 
 /// A field of a struct.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Field {
+pub(crate) struct Field {
     pub name: String,
     pub ty: Type,
 }
 
 impl Type {
-    pub fn array(element: Type) -> Type {
+    pub(crate) fn array(element: Type) -> Type {
         Type::Array(Box::new(element))
     }
 
-    pub fn map(key: Type, value: Type) -> Type {
+    pub(crate) fn map(key: Type, value: Type) -> Type {
         Type::Map(Box::new(key), Box::new(value))
     }
 
-    pub fn structure(fields: impl IntoIterator<Item = (String, Type)>) -> Type {
+    pub(crate) fn structure(fields: impl IntoIterator<Item = (String, Type)>) -> Type {
         let fields = fields.into_iter().map(|(name, ty)| Field { name, ty });
         Type::Struct(fields.collect())
     }
 
-    pub fn is_number(&self) -> bool {
+    pub(crate) fn is_number(&self) -> bool {
         matches!(
             self,
             Type::Integer | Type::BigInt | Type::Double | Type::Decimal(_)
@@ -82,7 +82,7 @@ impl Type {
     }
 
     /// The digits that every value of a numeric type fits into.
-    pub fn digits(&self) -> Option<DecimalDigits> {
+    pub(crate) fn digits(&self) -> Option<DecimalDigits> {
         match self {
             Type::Integer => Some(DecimalDigits::new(10, 0)),
             Type::BigInt => Some(DecimalDigits::new(19, 0)),
@@ -92,7 +92,7 @@ impl Type {
     }
 
     /// The narrowest numeric type for every value of both: INTEGER, BIGINT, DECIMAL, DOUBLE.
-    pub fn common_number(&self, other: &Type) -> Option<Type> {
+    pub(crate) fn common_number(&self, other: &Type) -> Option<Type> {
         match (self, other) {
             (a, b) if !a.is_number() || !b.is_number() => None,
             (a, b) if a == b => Some(a.clone()),
@@ -103,7 +103,7 @@ impl Type {
     }
 
     /// The name without parameters in brackets, for errors about formats.
-    pub fn base_name(&self) -> &'static str {
+    pub(crate) fn base_name(&self) -> &'static str {
         match self {
             Type::Boolean => "BOOLEAN",
             Type::Integer => "INTEGER",
@@ -122,7 +122,7 @@ impl Type {
     }
 
     /// Subtracts the number of nodes in the type's tree from `left`. Returns `false` if the type has more than that.
-    pub fn fits(&self, left: &mut usize) -> bool {
+    pub(crate) fn fits(&self, left: &mut usize) -> bool {
         let Some(rest) = left.checked_sub(1) else {
             return false;
         };
@@ -136,7 +136,7 @@ impl Type {
     }
 
     /// The same type with the names of all fields in upper case.
-    pub fn in_upper_case(&self) -> Type {
+    pub(crate) fn in_upper_case(&self) -> Type {
         match self {
             Type::Array(element) => Type::array(element.in_upper_case()),
             Type::Map(key, value) => Type::map(key.in_upper_case(), value.in_upper_case()),
@@ -149,7 +149,7 @@ impl Type {
     }
 
     /// Whether it contains a map, at any depth.
-    pub fn has_map(&self) -> bool {
+    pub(crate) fn has_map(&self) -> bool {
         match self {
             Type::Map(..) => true,
             Type::Array(element) => element.has_map(),

@@ -8,14 +8,14 @@ use crate::metastore::CommandRules;
 use crate::settings::{DAY_MS, QueryDefaults};
 
 /// The `klammVersion` of new commands.
-pub const COMMAND_VERSION: u64 = 5;
+pub(crate) const COMMAND_VERSION: u64 = 5;
 
 /// The fields that may have a command's owner. The last present one counts: 0.4.0 and 0.5.0 have stored some owners in the
 /// later fields, with a text in the earlier ones that kept older nodes from starting the query.
 const OWNER_FIELDS: [&str; 3] = ["klammOwner", "klammRunsAs", "klammQueryOwner"];
 
 /// The rules for the replay of a command with this `klammVersion`. The first release has stored none, and neither does ksqlDB.
-pub fn command_rules(version: Option<u64>) -> CommandRules {
+pub(crate) fn command_rules(version: Option<u64>) -> CommandRules {
     let mut rules = CommandRules {
         is_new: false,
         checks_replacements: version.is_some(),
@@ -35,7 +35,7 @@ pub fn command_rules(version: Option<u64>) -> CommandRules {
 }
 
 /// The owner that a stored command names, as JSON.
-pub fn owner_of(command: &Value) -> Option<String> {
+pub(crate) fn owner_of(command: &Value) -> Option<String> {
     let owner = OWNER_FIELDS.iter().rev().find_map(|name| command.get(name));
     owner.filter(|owner| !owner.is_null()).map(Value::to_string)
 }
@@ -43,7 +43,7 @@ pub fn owner_of(command: &Value) -> Option<String> {
 /// The times in an offset's metadata that 0.5.0 has stored beside the usual ones, in which it counted rows from the future.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PresentTimes {
+pub(crate) struct PresentTimes {
     /// Replaces `latestMs`.
     pub latest_present_ms: Option<i64>,
     /// Bounds the partition's own time, as `limitMs` does.

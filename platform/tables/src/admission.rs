@@ -12,19 +12,19 @@ const WRITER_BYTES: usize = 256 << 10;
 
 /// A table without a writer.
 #[derive(Clone)]
-pub struct WaitingTable {
+pub(crate) struct WaitingTable {
     pub spec: TableSpec,
     pub reason: String,
 }
 
 /// The permit for another writer. None starts under pressure: it would grow later, and never give that memory back.
-pub fn admit() -> Result<MemoryPermit, OutOfMemory> {
+pub(crate) fn admit() -> Result<MemoryPermit, OutOfMemory> {
     memory::check_pressure(MemoryPressure::High)?;
     TABLE_TASKS.admit(WRITER_BYTES)
 }
 
 /// Publishes each table's reason as its error. The caller must hold [`TableContext::reporting`].
-pub async fn report(node: &TableContext, tables: &[WaitingTable]) -> Result<(), Error> {
+pub(crate) async fn report(node: &TableContext, tables: &[WaitingTable]) -> Result<(), Error> {
     let cluster = &Cluster::connect(node.config.cluster.clone()).await?;
     let (mut topics, mut status_log) = (node.topics.subscribe(), node.status_log.subscribe());
     drop(topics.wait_for(|topics| topics.has_board).await);

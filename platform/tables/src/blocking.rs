@@ -8,26 +8,26 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// The time limit for a request to the cluster.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits for futures on the table's thread.
-pub struct BlockingRuntime {
+pub(crate) struct BlockingRuntime {
     pub runtime: Handle,
     pub ended: watch::Receiver<()>,
 }
 
 impl BlockingRuntime {
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.ended.has_changed().is_err()
     }
 
-    pub fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, String> {
+    pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, String> {
         let mut result = None;
         self.drive(Box::pin(async { result = Some(future.await) }));
         result.ok_or_else(|| format!("there was no answer within {TIMEOUT:?}"))
     }
 
-    pub fn drive(&self, future: Pin<Box<dyn Future<Output = ()> + '_>>) {
+    pub(crate) fn drive(&self, future: Pin<Box<dyn Future<Output = ()> + '_>>) {
         let mut ended = self.ended.clone();
         // The runtime may be gone after the end, so that comes first.
         self.runtime.block_on(async {
@@ -40,11 +40,11 @@ impl BlockingRuntime {
         });
     }
 
-    pub fn call<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    pub(crate) fn call<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
         self.wait(request)?.map_err(|error| error.to_string())
     }
 
-    pub fn pause(&self, ms: u64) -> Result<(), String> {
+    pub(crate) fn pause(&self, ms: u64) -> Result<(), String> {
         self.wait(async { tokio::time::sleep(Duration::from_millis(ms)).await })
     }
 }

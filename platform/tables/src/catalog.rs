@@ -45,7 +45,11 @@ struct Catalog {
     loads: Arc<Semaphore>,
 }
 
-pub fn part(node: Arc<TableContext>, may_read: ReadAuthorizer, logins: CatalogLogins) -> PlatformService {
+pub(crate) fn part(
+    node: Arc<TableContext>,
+    may_read: ReadAuthorizer,
+    logins: CatalogLogins,
+) -> PlatformService {
     let loads = Arc::new(Semaphore::new(LOADS_MAX));
     let router = Router::new().route(login::PATH, post(login::grant_token).with_state(logins));
     let router = router.fallback(handle_request).with_state(Catalog {

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The sequence number of a table before its first snapshot.
-pub const EMPTY_TABLE: i64 = 0;
+pub(crate) const EMPTY_TABLE: i64 = 0;
 
 /// This many of the newest checkpoints stay, and half as many for each doubling of their age.
 const DENSE_CHECKPOINTS: u64 = 16;
 
 /// The next offset of each partition, by the sequence number of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Checkpoints(BTreeMap<i64, Vec<i64>>);
+pub(crate) struct Checkpoints(BTreeMap<i64, Vec<i64>>);
 
 impl Checkpoints {
     /// Notes the newest snapshot, unless it has earlier offsets already. Those before `oldest` have expired.
-    pub fn note_snapshot(&mut self, newest: i64, offsets: &[i64], oldest: i64) {
+    pub(crate) fn note_snapshot(&mut self, newest: i64, offsets: &[i64], oldest: i64) {
         self.0.entry(newest).or_insert_with(|| offsets.to_vec());
         let mut previous = None;
         self.0.retain(|&sequence, _| {
@@ -33,7 +33,7 @@ impl Checkpoints {
     }
 
     /// The checkpoints without a record from these offsets on, newest first. Partitions that came later begin at 0.
-    pub fn not_beyond(&self, ends: &[i64]) -> impl Iterator<Item = (i64, Vec<i64>)> {
+    pub(crate) fn not_beyond(&self, ends: &[i64]) -> impl Iterator<Item = (i64, Vec<i64>)> {
         self.0.iter().rev().filter_map(move |(sequence, offsets)| {
             let mut offsets = offsets.clone();
             offsets.resize(ends.len(), 0);
@@ -42,7 +42,7 @@ impl Checkpoints {
         })
     }
 
-    pub fn forget_after(&mut self, last: i64) {
+    pub(crate) fn forget_after(&mut self, last: i64) {
         self.0.retain(|sequence, _| *sequence <= last);
     }
 }

@@ -12,7 +12,7 @@ use crate::shape::KEY;
 const NAMED_FIELDS_MAX: usize = 3;
 
 /// The warnings about a table's schema, each with its remedy.
-pub fn column_warnings(schema: &Column, translator: &RecordTranslator) -> Vec<String> {
+pub(crate) fn column_warnings(schema: &Column, translator: &RecordTranslator) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut split_fields = Vec::new();
     // Only the columns of the record's value are checked.

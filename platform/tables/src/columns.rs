@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 24;
 const LEVELS_BYTES: usize = 4;
 
 /// The number in a decimal's bytes; `None` if it is too large for a column.
-pub fn unscaled(digits: &[u8]) -> Option<i128> {
+pub(crate) fn unscaled(digits: &[u8]) -> Option<i128> {
     let sign = -i128::from(digits.first().is_some_and(|first| *first >= 0x80));
     let shift = |number: i128, byte: &u8| Some(number.checked_mul(256)? | i128::from(*byte));
     digits.iter().try_fold(sign, shift)
@@ -50,7 +50,7 @@ fn physical(kind: Type) -> Physical {
 }
 
 /// A schema or a column as Parquet has it.
-pub fn declare(column: &Column) -> Result<TypePtr> {
+pub(crate) fn declare(column: &Column) -> Result<TypePtr> {
     let repetition = match column.is_required {
         true => Repetition::REQUIRED,
         false => Repetition::OPTIONAL,
@@ -112,7 +112,7 @@ enum Values {
 }
 
 /// A leaf column of Parquet, for one row group.
-pub struct LeafColumn {
+pub(crate) struct LeafColumn {
     pub id: i32,
     pub kind: Type,
     /// How many of the added values are NaN, also in earlier row groups.
@@ -143,7 +143,7 @@ struct Levels {
 }
 
 /// The leaf columns of a schema, depth first.
-pub struct LeafColumns {
+pub(crate) struct LeafColumns {
     pub all: Vec<LeafColumn>,
     /// About how much memory the added rows take.
     pub bytes: usize,
@@ -153,7 +153,7 @@ pub struct LeafColumns {
 }
 
 impl LeafColumns {
-    pub fn of(schema: &Column) -> LeafColumns {
+    pub(crate) fn of(schema: &Column) -> LeafColumns {
         fn assemble(column: &Column, all: &mut Vec<LeafColumn>) {
             column.children.iter().for_each(|child| assemble(child, all));
             all.extend(column.children.is_empty().then(|| LeafColumn::new(column)));
@@ -169,7 +169,7 @@ impl LeafColumns {
     }
 
     /// Adds the leaves of a schema that [extends](Column::extends) the present one. They are null in the rows so far.
-    pub fn grow(&mut self, old: &Column, new: &Column) {
+    pub(crate) fn grow(&mut self, old: &Column, new: &Column) {
         let mut leaves = std::mem::take(&mut self.all).into_iter();
         self.grow_column(old, new, Levels::default(), &mut leaves);
     }
@@ -210,7 +210,7 @@ impl LeafColumns {
     ///
     /// # Panics
     /// If a value has another type than its column. `IcebergShape::convert` has checked that.
-    pub fn add(&mut self, schema: &Column, row: &[Value]) {
+    pub(crate) fn add(&mut self, schema: &Column, row: &[Value]) {
         self.next = 0;
         self.shred_fields(schema, row, Levels::default());
         self.bytes += LEVELS_BYTES;
@@ -272,7 +272,7 @@ impl LeafColumns {
     }
 
     /// The next row of leaves that were [read](LeafColumn::read); `None` if their levels contradict each other.
-    pub fn take(&mut self, schema: &Column) -> Option<Vec<Value>> {
+    pub(crate) fn take(&mut self, schema: &Column) -> Option<Vec<Value>> {
         self.next = 0;
         self.assemble_fields(schema, Levels::default())
     }
@@ -410,7 +410,7 @@ impl LeafColumn {
     }
 
     /// The next value that is not null.
-    pub fn pop(&mut self) -> Option<Value> {
+    pub(crate) fn pop(&mut self) -> Option<Value> {
         let at = self.taken.1;
         self.taken.1 += 1;
         let whole = |number: i64| match self.kind {
@@ -433,7 +433,7 @@ impl LeafColumn {
     }
 
     /// Writes all values, and forgets them.
-    pub fn write(&mut self, writer: &mut ColumnWriter<'_>) -> Result<()> {
+    pub(crate) fn write(&mut self, writer: &mut ColumnWriter<'_>) -> Result<()> {
         let (mut definitions, mut repetitions) = (Vec::new(), Vec::new());
         for run in std::mem::take(&mut self.runs) {
             definitions.resize(definitions.len() + run.count as usize, run.definition);
@@ -454,7 +454,7 @@ impl LeafColumn {
     }
 
     /// Reads the values of a row group.
-    pub fn read(&mut self, reader: ColumnReader, rows: usize) -> Result<()> {
+    pub(crate) fn read(&mut self, reader: ColumnReader, rows: usize) -> Result<()> {
         let (mut definitions, mut repetitions) = (Vec::new(), Vec::new());
         macro_rules! read {
             ($($values:ident $reader:ident),*) => {

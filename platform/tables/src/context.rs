@@ -38,7 +38,7 @@ pub struct Config {
     pub outside: Option<ExternalCatalogOptions>,
 }
 
-pub struct TableContext {
+pub(crate) struct TableContext {
     pub config: Config,
     /// The connections of all writers.
     pub pool: ConnectionPool,
@@ -55,13 +55,13 @@ pub struct TableContext {
 }
 
 impl TableContext {
-    pub fn folder(&self, name: &str) -> Result<Folder, String> {
+    pub(crate) fn folder(&self, name: &str) -> Result<Folder, String> {
         let (store, url) = self.config.store.clone()?;
         let path = String::new();
         Ok(Folder { store, path, url }.child(name))
     }
 
-    pub fn listed(&self) -> Vec<TableStatus> {
+    pub(crate) fn listed(&self) -> Vec<TableStatus> {
         let topics = self.topics.borrow().clone();
         self.status_log.borrow().listed(&topics, &*self.config.id_of)
     }

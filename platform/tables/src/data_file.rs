@@ -32,7 +32,7 @@ const TAIL_BYTES: u64 = 256 << 10;
 const SCHEMA_KEY: &str = "iceberg.schema";
 
 /// A file that is being written, in memory.
-pub struct ParquetWriter {
+pub(crate) struct ParquetWriter {
     schema: Column,
     pub rows: u32,
     leaves: LeafColumns,
@@ -41,7 +41,7 @@ pub struct ParquetWriter {
 }
 
 impl ParquetWriter {
-    pub fn new(schema: &Column) -> ParquetWriter {
+    pub(crate) fn new(schema: &Column) -> ParquetWriter {
         ParquetWriter {
             schema: schema.clone(),
             rows: 0,
@@ -51,7 +51,7 @@ impl ParquetWriter {
     }
 
     /// Goes on with a later schema of the table. Returns `false` if that needs another file.
-    pub fn adopt_schema(&mut self, schema: &Column) -> bool {
+    pub(crate) fn adopt_schema(&mut self, schema: &Column) -> bool {
         if self.schema != *schema {
             if self.file.is_some() || !schema.extends(&self.schema) {
                 return false;
@@ -62,7 +62,7 @@ impl ParquetWriter {
         true
     }
 
-    pub fn add(&mut self, row: &[Value]) -> Result<(), String> {
+    pub(crate) fn add(&mut self, row: &[Value]) -> Result<(), String> {
         self.leaves.add(&self.schema, row);
         self.rows += 1;
         if self.leaves.bytes >= row_group_bytes() {
@@ -72,12 +72,12 @@ impl ParquetWriter {
     }
 
     /// The size of the finished row groups.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.file.as_ref().map_or(0, SerializedFileWriter::bytes_written)
     }
 
     /// About how much memory it takes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.bytes() + self.leaves.bytes
     }
 
@@ -98,7 +98,7 @@ impl ParquetWriter {
     }
 
     /// The file's bytes, and the metrics by which readers skip it.
-    pub fn finish(mut self) -> Result<(Vec<u8>, FileMetrics), String> {
+    pub(crate) fn finish(mut self) -> Result<(Vec<u8>, FileMetrics), String> {
         let file = self.end_group().map_err(unwritable)?;
         let metrics = metrics(file.flushed_row_groups(), &self.schema, &self.leaves.all, true);
         Ok((file.into_inner().map_err(unwritable)?, metrics))
@@ -121,7 +121,7 @@ fn unwritable(error: ParquetError) -> String {
 }
 
 /// A file in the store, whose row groups are downloaded one at a time.
-pub struct ParquetReader {
+pub(crate) struct ParquetReader {
     folder: Folder,
     name: String,
     schema: Column,
@@ -129,7 +129,7 @@ pub struct ParquetReader {
 }
 
 impl ParquetReader {
-    pub fn open(folder: &Folder, file: &Object) -> Result<ParquetReader, String> {
+    pub(crate) fn open(folder: &Folder, file: &Object) -> Result<ParquetReader, String> {
         let damaged = |why: &str| damaged(folder, &file.name, why);
         let last = |bytes: u64| {
             let range = file.bytes.saturating_sub(bytes)..file.bytes;
@@ -163,7 +163,7 @@ impl ParquetReader {
     }
 
     /// The metrics in the footer, for a file whose manifest lacks them.
-    pub fn metrics(&self) -> FileMetrics {
+    pub(crate) fn metrics(&self) -> FileMetrics {
         metrics(
             self.footer.row_groups(),
             &self.schema,
@@ -173,7 +173,7 @@ impl ParquetReader {
     }
 
     /// The positions of the rows of each row group.
-    pub fn groups(&self) -> Vec<Range<u32>> {
+    pub(crate) fn groups(&self) -> Vec<Range<u32>> {
         let mut end = 0;
         let range = |group: &RowGroupMetaData| {
             let start = end;
@@ -184,7 +184,7 @@ impl ParquetReader {
     }
 
     /// Calls `visit` with each row of a row group.
-    pub fn rows(
+    pub(crate) fn rows(
         &self,
         group: usize,
         visit: &mut dyn FnMut(u32, Vec<Value>) -> Result<(), String>,
@@ -200,7 +200,7 @@ impl ParquetReader {
     }
 
     /// Calls `visit` with each value of a column that has no nulls, and downloads only that.
-    pub fn column(&self, id: i32, visit: &mut dyn FnMut(u32, Value)) -> Result<(), String> {
+    pub(crate) fn column(&self, id: i32, visit: &mut dyn FnMut(u32, Value)) -> Result<(), String> {
         for (group, positions) in self.groups().into_iter().enumerate() {
             let mut leaves = LeafColumns::of(&self.schema);
             let at = leaves.all.iter().position(|leaf| leaf.id == id);

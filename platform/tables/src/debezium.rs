@@ -19,11 +19,11 @@ const EVENT_FIELDS: [&str; 8] = ["ts_ms", "lsn", "pos", "row", "snapshot", "db",
 
 /// Orders the events of a source: the time of the commit, the position in the log, the row there, and 1 for an insert, which
 /// follows the delete when a key changes. Events that the source sends again have their old positions.
-pub type LogPosition = [i64; 4];
+pub(crate) type LogPosition = [i64; 4];
 
 /// What an envelope says beside its rows.
 #[derive(Clone, Copy, Debug)]
-pub struct ChangeEvent {
+pub(crate) struct ChangeEvent {
     /// The letter of its operation.
     pub op: u8,
     pub position: LogPosition,
@@ -35,17 +35,17 @@ pub struct ChangeEvent {
 
 /// The index of `source` in an envelope's schema, and those of its [`EVENT_FIELDS`].
 #[derive(Clone, Copy, Default)]
-pub struct SourceIndexes(usize, [Option<usize>; 8]);
+pub(crate) struct SourceIndexes(usize, [Option<usize>; 8]);
 
 impl SourceIndexes {
-    pub fn of(mapping: &SchemaMapping, envelope: &Schema) -> Option<SourceIndexes> {
+    pub(crate) fn of(mapping: &SchemaMapping, envelope: &Schema) -> Option<SourceIndexes> {
         let at = envelope.position("source")?;
         let source = mapping.resolve(&envelope.fields()[at].schema);
         Some(SourceIndexes(at, EVENT_FIELDS.map(|name| source.position(name))))
     }
 
     /// The event of an envelope with these fields.
-    pub fn event(self, op: &str, envelope: &[Value]) -> ChangeEvent {
+    pub(crate) fn event(self, op: &str, envelope: &[Value]) -> ChangeEvent {
         let [time, lsn, pos, row, snapshot, db, schema, table] =
             self.1.map(|at| match envelope.get(self.0)? {
                 Value::Struct(source) => source.get(at?),
@@ -87,7 +87,11 @@ impl ChangeEvent {
 }
 
 /// The indexes of `after` and `op`, if the schema is Debezium's envelope. With `ignores_source`, the four names suffice.
-pub fn envelope(mapping: &SchemaMapping, schema: &Schema, ignores_source: bool) -> Option<(usize, usize)> {
+pub(crate) fn envelope(
+    mapping: &SchemaMapping,
+    schema: &Schema,
+    ignores_source: bool,
+) -> Option<(usize, usize)> {
     let [after, op, before, source] = ["after", "op", "before", "source"].map(|name| schema.position(name));
     let source = mapping.resolve(&schema.fields()[before.and(source)?].schema);
     let is_named = (source.name.as_deref()).is_some_and(|name| name.starts_with("io.debezium."));
@@ -96,7 +100,7 @@ pub fn envelope(mapping: &SchemaMapping, schema: &Schema, ignores_source: bool) 
 }
 
 /// Whether an envelope's `source` is that of the connector for PostgreSQL.
-pub fn is_from_postgres(mapping: &SchemaMapping, envelope: &Schema) -> bool {
+pub(crate) fn is_from_postgres(mapping: &SchemaMapping, envelope: &Schema) -> bool {
     let source = envelope
         .position("source")
         .map(|at| mapping.resolve(&envelope.fields()[at].schema));
@@ -104,7 +108,7 @@ pub fn is_from_postgres(mapping: &SchemaMapping, envelope: &Schema) -> bool {
 }
 
 /// The event and the text of `after`, if the members are those of an event without a schema.
-pub fn plain_envelope<'a>(members: &raw::Members<'a>) -> Option<(ChangeEvent, &'a str)> {
+pub(crate) fn plain_envelope<'a>(members: &raw::Members<'a>) -> Option<(ChangeEvent, &'a str)> {
     let op = raw::member_of(members, "op")?
         .strip_prefix('"')?
         .strip_suffix('"')?;
@@ -124,7 +128,7 @@ pub fn plain_envelope<'a>(members: &raw::Members<'a>) -> Option<(ChangeEvent, &'
 }
 
 /// Whether a value is Debezium's placeholder, in the form of any type.
-pub fn is_unchanged(value: &Value) -> bool {
+pub(crate) fn is_unchanged(value: &Value) -> bool {
     let [mark, ..] = UNCHANGED;
     let is_byte = |(item, byte): (&Value, u8)| {
         [

@@ -1,7 +1,7 @@
 //! [`TableError`]: why a table's writer has stopped. It opens the table again in any case.
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum TableError {
+pub(crate) enum TableError {
     /// Only an operator can resolve it, so `klamm table sync` does not wait. The message has the remedy.
     Refused(String),
     /// A later attempt may succeed, as after an error of the store or the cluster.
@@ -9,7 +9,7 @@ pub enum TableError {
 }
 
 impl TableError {
-    pub fn into_message(self) -> String {
+    pub(crate) fn into_message(self) -> String {
         match self {
             TableError::Refused(message) | TableError::Failed(message) => message,
         }

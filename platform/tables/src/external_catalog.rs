@@ -36,7 +36,7 @@ pub struct ExternalCatalogOptions {
     pub scope: String,
 }
 
-pub struct ExternalCatalog<'a> {
+pub(crate) struct ExternalCatalog<'a> {
     options: &'a ExternalCatalogOptions,
     /// `klamm.table.catalog.token`, until the catalog refuses it and `tokens` takes over.
     fixed_token: Option<String>,
@@ -46,7 +46,7 @@ pub struct ExternalCatalog<'a> {
 }
 
 impl ExternalCatalog<'_> {
-    pub fn new(options: &ExternalCatalogOptions) -> ExternalCatalog<'_> {
+    pub(crate) fn new(options: &ExternalCatalogOptions) -> ExternalCatalog<'_> {
         let tokens = options.credential.as_deref().map(|credential| {
             let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
             let usual_url = format!("{}/v1/oauth/tokens", options.url);
@@ -62,7 +62,7 @@ impl ExternalCatalog<'_> {
     }
 
     /// Copies the committed state of a table and of its rejects.
-    pub async fn copy(&mut self, name: &str, table: &Table) -> Result<(), String> {
+    pub(crate) async fn copy(&mut self, name: &str, table: &Table) -> Result<(), String> {
         let namespace = &self.options.namespace;
         let has_rejects = !table.rejects.metadata.snapshots.is_empty();
         let rejects = has_rejects.then(|| (format!("{namespace}_rejects"), &table.rejects));

@@ -20,13 +20,13 @@ const BOUNDED_MAX: usize = 103;
 const KAFKA_ID: i32 = 1;
 
 /// Adapts the metrics of files to a table's current schema.
-pub struct MetricsAdapter<'a> {
+pub(crate) struct MetricsAdapter<'a> {
     schema: &'a Column,
     leaf_types: BTreeMap<i32, Type>,
 }
 
 impl<'a> MetricsAdapter<'a> {
-    pub fn new(schema: &'a Column) -> MetricsAdapter<'a> {
+    pub(crate) fn new(schema: &'a Column) -> MetricsAdapter<'a> {
         let mut leaf_types = BTreeMap::new();
         for leaf in LeafColumns::of(schema).all {
             leaf_types.insert(leaf.id, leaf.kind);
@@ -36,7 +36,7 @@ impl<'a> MetricsAdapter<'a> {
 
     /// Counts the columns that the file lacks as nulls, and widens the bounds of widened columns, as some readers fail
     /// on bounds of the old size. Returns whether the metrics have changed.
-    pub fn adapt(&self, file: &mut File) -> bool {
+    pub(crate) fn adapt(&self, file: &mut File) -> bool {
         if file.is_deletes {
             return !std::mem::take(&mut file.metrics.bounds).is_empty();
         }
@@ -73,12 +73,12 @@ impl<'a> MetricsAdapter<'a> {
 }
 
 /// Whether each top-level column of a data file has counts. A manifest of 0.2.0 has none.
-pub fn has_all_counts(metrics: &FileMetrics) -> bool {
+pub(crate) fn has_all_counts(metrics: &FileMetrics) -> bool {
     metrics.counts.iter().any(|counts| counts.id == KAFKA_ID)
 }
 
 /// The metrics of a file with this schema and its leaves. A footer has no counts of NaN: only the writer `knows_nans`.
-pub fn metrics(
+pub(crate) fn metrics(
     groups: &[RowGroupMetaData],
     schema: &Column,
     leaves: &[LeafColumn],

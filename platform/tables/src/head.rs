@@ -16,13 +16,13 @@ const FORMAT: u32 = 1;
 /// How much longer than two of its intervals a writer has to respond to a challenge.
 const CHALLENGE_GRACE_MS: u64 = 1_000;
 
-pub const FOREIGN: &str = "another cluster with the same id has written this table, as a copy of the disks would. \
+pub(crate) const FOREIGN: &str = "another cluster with the same id has written this table, as a copy of the disks would. \
     Raise the topic's klamm.table.version to give this cluster a table of its own";
 
-pub const OVERTAKEN: &str = "another node has written the table";
+pub(crate) const OVERTAKEN: &str = "another node has written the table";
 
 /// The clock and the durable record of owner epochs, which a table needs from its process and its cluster.
-pub trait TableEnv {
+pub(crate) trait TableEnv {
     fn now_ms(&self) -> i64;
 
     fn pause(&mut self, ms: u64) -> Result<(), String>;
@@ -37,7 +37,7 @@ pub trait TableEnv {
 
 /// Identifies the process that writes a table, and a version of the head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnerEpoch {
+pub(crate) struct OwnerEpoch {
     /// Random for each process.
     pub writer: u64,
     pub version: i64,
@@ -45,7 +45,7 @@ pub struct OwnerEpoch {
 
 /// The committed state of a topic's two tables.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TableHead {
+pub(crate) struct TableHead {
     pub format: u32,
     #[serde(rename = "tenure")]
     pub owner_epoch: OwnerEpoch,
@@ -59,7 +59,7 @@ pub struct TableHead {
 }
 
 impl TableHead {
-    pub fn read(folder: &Folder) -> Result<TableHead, String> {
+    pub(crate) fn read(folder: &Folder) -> Result<TableHead, String> {
         let content = folder.store.get(&folder.path_of(NAME), 0..BYTES as u64)?;
         let head = serde_json::from_slice::<TableHead>(&content)
             .ok()
@@ -67,7 +67,7 @@ impl TableHead {
         head.ok_or_else(|| format!("{} is damaged, or from a later release", folder.url_of(NAME)))
     }
 
-    pub fn exists(folder: &Folder) -> Result<bool, String> {
+    pub(crate) fn exists(folder: &Folder) -> Result<bool, String> {
         let names = folder.store.list(&folder.path, &NAME[..NAME.len() - 1])?;
         Ok(names.iter().any(|name| name == NAME))
     }
@@ -91,7 +91,7 @@ impl TableHead {
 }
 
 /// The right to commit a table, until another process takes it.
-pub struct TableOwner {
+pub(crate) struct TableOwner {
     folder: Folder,
     writer: u64,
     watch_ms: u64,
@@ -102,7 +102,7 @@ pub struct TableOwner {
 
 impl TableOwner {
     /// Takes a table over, if this cluster has written all of it and no other one is writing it.
-    pub fn claim(
+    pub(crate) fn claim(
         folder: &Folder,
         writer: u64,
         watch_ms: u64,
@@ -155,12 +155,12 @@ impl TableOwner {
     }
 
     /// The version of the committed head.
-    pub fn version(&self) -> i64 {
+    pub(crate) fn version(&self) -> i64 {
         self.head.as_ref().map_or(0, |head| head.owner_epoch.version)
     }
 
     /// Replaces the head. After an error it is unknown whether that has happened: claim the table again.
-    pub fn commit(
+    pub(crate) fn commit(
         &mut self,
         rows: Object,
         rejects: Option<Object>,
@@ -197,7 +197,7 @@ impl TableOwner {
     }
 
     /// Fails unless the store has this owner's head at this moment.
-    pub fn confirm(&self) -> Result<(), String> {
+    pub(crate) fn confirm(&self) -> Result<(), String> {
         match Some(TableHead::read(&self.folder)?.owner_epoch)
             == self.head.as_ref().map(|own| own.owner_epoch)
         {
@@ -208,7 +208,7 @@ impl TableOwner {
 
     /// Responds to a challenge, and fails if another process has taken the table. Call it often: it reads the head only
     /// when that is due. A store that is down is no error here, so that the work since the last commit is kept.
-    pub fn watch(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
+    pub(crate) fn watch(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
         // One read is due in each period of the clock, since an idle writer wakes when a period begins.
         let period = |time_ms: i64| time_ms.unsigned_abs() / self.watch_ms.max(1);
         let is_due = period(env.now_ms()) != period(self.watched_ms);

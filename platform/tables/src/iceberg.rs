@@ -28,7 +28,7 @@ const SMALL_MANIFEST_FILES: usize = 500;
 const METADATA_ENDING: &str = "metadata.json";
 
 /// A table, with the changes since its last commit.
-pub struct IcebergTable {
+pub(crate) struct IcebergTable {
     pub folder: Folder,
     pub metadata: Metadata,
     pub schema: Column,
@@ -49,7 +49,7 @@ pub struct IcebergTable {
 }
 
 impl IcebergTable {
-    pub fn new(folder: Folder, schema: Column) -> IcebergTable {
+    pub(crate) fn new(folder: Folder, schema: Column) -> IcebergTable {
         IcebergTable {
             metadata: Metadata::new(&folder.url, &schema),
             folder,
@@ -66,7 +66,7 @@ impl IcebergTable {
         }
     }
 
-    pub fn load(folder: Folder, pointer: &Object) -> Result<IcebergTable, TableError> {
+    pub(crate) fn load(folder: Folder, pointer: &Object) -> Result<IcebergTable, TableError> {
         let metadata: Metadata = serde_json::from_slice(&folder.read(pointer)?)
             .map_err(|error| format!("{} is damaged: {error}", folder.url_of(&pointer.name)))?;
         if metadata.location != folder.url {
@@ -84,7 +84,7 @@ impl IcebergTable {
     }
 
     /// Drops the snapshots for which there is no memory. A process with more of it may have written the list.
-    pub fn thin_snapshots(&mut self, retention_ms: i64) {
+    pub(crate) fn thin_snapshots(&mut self, retention_ms: i64) {
         // No snapshot is old enough to expire at the time 0.
         self.expire(0, retention_ms);
     }
@@ -96,17 +96,17 @@ impl IcebergTable {
     }
 
     /// The committed files.
-    pub fn files(&self) -> impl Iterator<Item = &File> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &File> {
         self.manifests.iter().flat_map(|manifest| &manifest.files)
     }
 
     /// The committed rows that are not deleted. No position is deleted twice, or in a file that is gone.
-    pub fn rows(&self) -> i64 {
+    pub(crate) fn rows(&self) -> i64 {
         let signed = |file: &File| i64::from(file.rows) * if file.is_deletes { -1 } else { 1 };
         self.files().map(signed).sum()
     }
 
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         self.writer.is_some()
             || !self.added.is_empty()
             || !self.removed.is_empty()
@@ -114,7 +114,7 @@ impl IcebergTable {
     }
 
     /// Adds a row to the open file, and returns its position there.
-    pub fn add(&mut self, row: &[Value]) -> Result<u32, String> {
+    pub(crate) fn add(&mut self, row: &[Value]) -> Result<u32, String> {
         let writer = self
             .writer
             .get_or_insert_with(|| ParquetWriter::new(&self.schema));
@@ -122,12 +122,12 @@ impl IcebergTable {
         Ok(writer.rows - 1)
     }
 
-    pub fn is_file_full(&self) -> bool {
+    pub(crate) fn is_file_full(&self) -> bool {
         self.writer.as_ref().is_some_and(is_full)
     }
 
     /// Stores the open file, and returns it.
-    pub fn end_file(&mut self) -> Result<Option<File>, String> {
+    pub(crate) fn end_file(&mut self) -> Result<Option<File>, String> {
         let Some(writer) = self.writer.take() else {
             return Ok(None);
         };
@@ -136,7 +136,10 @@ impl IcebergTable {
     }
 
     /// Stores position deletes: the names of files in their order, each with positions in their order.
-    pub fn add_deletes(&mut self, deletes: &mut dyn Iterator<Item = (&str, Vec<u32>)>) -> Result<(), String> {
+    pub(crate) fn add_deletes(
+        &mut self,
+        deletes: &mut dyn Iterator<Item = (&str, Vec<u32>)>,
+    ) -> Result<(), String> {
         let schema = Column::deletes_schema();
         let mut writer = ParquetWriter::new(&schema);
         for (name, positions) in deletes {
@@ -170,7 +173,7 @@ impl IcebergTable {
     }
 
     /// Stores the metadata with all changes, for this version of the head. The open file must have ended.
-    pub fn stage(&mut self, version: i64, now_ms: i64, retention_ms: i64) -> Result<Object, String> {
+    pub(crate) fn stage(&mut self, version: i64, now_ms: i64, retention_ms: i64) -> Result<Object, String> {
         assert!(self.writer.is_none(), "a commit has all rows before its offsets");
         // Readers refuse a history whose clock goes back.
         let now_ms = now_ms.max(self.metadata.last_updated_ms + 1);
@@ -290,7 +293,7 @@ impl IcebergTable {
     }
 
     /// The address of a file that the store lacks, and that the metadata needs. That must be committed, as `pointer`.
-    pub fn lost_file(&self, pointer: &Object) -> Result<Option<String>, String> {
+    pub(crate) fn lost_file(&self, pointer: &Object) -> Result<Option<String>, String> {
         let current = self.metadata.snapshots.last();
         let list = current.map(|current| current.list(&self.folder)).transpose()?;
         let manifests = self.manifests.iter().map(|manifest| &manifest.object);
@@ -311,7 +314,7 @@ impl IcebergTable {
 
     /// Writes the version hint N and a copy `vN.metadata.json`, from which readers without a catalog find the committed
     /// metadata. A staged file cannot have that name, as Iceberg's library takes the highest N that exists.
-    pub fn write_version_hint(&mut self, pointer: &Object) -> Result<(), String> {
+    pub(crate) fn write_version_hint(&mut self, pointer: &Object) -> Result<(), String> {
         let version = version_of(pointer).ok_or_else(|| format!("{} has no version", pointer.name))?;
         let content = self.staged.take().map_or_else(|| self.folder.read(pointer), Ok)?;
         self.folder.store.put(&self.numbered_path(version), content)?;
@@ -326,7 +329,7 @@ impl IcebergTable {
 
     /// Deletes the files that no snapshot needs, and the metadata files before a version of the head. The metadata must
     /// be committed, as `pointer`. `between` is called before each deletion.
-    pub fn sweep(
+    pub(crate) fn sweep(
         &self,
         pointer: &Object,
         first_kept_version: i64,

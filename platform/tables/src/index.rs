@@ -20,7 +20,7 @@ const SPILLED_MIN: usize = 16 * BLOCK;
 
 /// Which expectations of some changes were wrong.
 #[derive(Default)]
-pub struct Contradictions {
+pub(crate) struct Contradictions {
     /// A key had a row that should be absent.
     pub has_reused_key: bool,
     pub has_missing_row: bool,
@@ -112,7 +112,7 @@ fn spill(entries: &[IndexEntry], directory: &Path) -> io::Result<fs::File> {
 
 /// The deleted positions of a data file.
 #[derive(Clone, Default)]
-pub struct DeletedPositions {
+pub(crate) struct DeletedPositions {
     bits: Vec<u64>,
     pub count: u32,
     /// Those that no file of deletes has yet.
@@ -120,13 +120,13 @@ pub struct DeletedPositions {
 }
 
 impl DeletedPositions {
-    pub fn has(&self, position: u32) -> bool {
+    pub(crate) fn has(&self, position: u32) -> bool {
         let word = self.bits.get(position as usize / 64);
         word.is_some_and(|word| word >> (position % 64) & 1 == 1)
     }
 
     /// Marks a position as deleted. Returns whether it was not marked before.
-    pub fn note(&mut self, position: u32) -> bool {
+    pub(crate) fn note(&mut self, position: u32) -> bool {
         let (is_new, word) = (!self.has(position), position as usize / 64);
         self.bits.resize(self.bits.len().max(word + 1), 0);
         self.bits[word] |= 1 << (position % 64);
@@ -148,7 +148,7 @@ struct IndexedFile {
 }
 
 /// The keys of one table.
-pub struct Index {
+pub(crate) struct Index {
     scratch: Option<PathBuf>,
     /// By the names of data files.
     files: BTreeMap<String, IndexedFile>,
@@ -158,7 +158,7 @@ pub struct Index {
 
 impl Index {
     /// Without a directory, everything stays in memory.
-    pub fn new(scratch: Option<PathBuf>) -> Index {
+    pub(crate) fn new(scratch: Option<PathBuf>) -> Index {
         Index {
             scratch,
             files: BTreeMap::new(),
@@ -167,7 +167,7 @@ impl Index {
     }
 
     /// Adds a stored file, with the entries of its rows that are not deleted.
-    pub fn add_file(
+    pub(crate) fn add_file(
         &mut self,
         name: &str,
         rows: u32,
@@ -197,25 +197,25 @@ impl Index {
     }
 
     /// Forgets a file, and returns its deleted positions.
-    pub fn remove_file(&mut self, name: &str) -> DeletedPositions {
+    pub(crate) fn remove_file(&mut self, name: &str) -> DeletedPositions {
         self.files
             .remove(name)
             .map(|file| file.deleted)
             .unwrap_or_default()
     }
 
-    pub fn deleted_count(&self, name: &str) -> u32 {
+    pub(crate) fn deleted_count(&self, name: &str) -> u32 {
         self.files.get(name).map_or(0, |file| file.deleted.count)
     }
 
     /// The stored files that have deleted rows.
-    pub fn files_with_deletes(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn files_with_deletes(&self) -> impl Iterator<Item = &String> {
         let files = self.files.iter();
         files.filter_map(|(name, file)| (file.deleted.count > 0).then_some(name))
     }
 
     /// How many rows of the stored files are not deleted.
-    pub fn row_count(&self) -> i64 {
+    pub(crate) fn row_count(&self) -> i64 {
         self.files
             .values()
             .map(|file| i64::from(file.rows - file.deleted.count))
@@ -223,22 +223,26 @@ impl Index {
     }
 
     /// Whether the stored files have a row that is not deleted.
-    pub fn has_rows(&self) -> bool {
+    pub(crate) fn has_rows(&self) -> bool {
         self.files.values().any(|file| file.deleted.count < file.rows)
     }
 
     /// Records a change, for [`Index::settle`].
-    pub fn note(&mut self, change: KeyChange) {
+    pub(crate) fn note(&mut self, change: KeyChange) {
         self.changes.push(change);
     }
 
-    pub fn change_count(&self) -> usize {
+    pub(crate) fn change_count(&self) -> usize {
         self.changes.len()
     }
 
     /// Applies the recorded changes, once the open file is stored with this name and number of rows. The rows of a
     /// merge are known to be the only ones of their keys.
-    pub fn settle(&mut self, file: Option<(&str, u32)>, is_merge: bool) -> Result<Contradictions, String> {
+    pub(crate) fn settle(
+        &mut self,
+        file: Option<(&str, u32)>,
+        is_merge: bool,
+    ) -> Result<Contradictions, String> {
         let mut changes = std::mem::take(&mut self.changes);
         changes.sort_unstable();
         let (mut ids, mut entries, mut deleted) = (Vec::new(), Vec::new(), DeletedPositions::default());
@@ -278,7 +282,7 @@ impl Index {
     }
 
     /// Deletes all rows of the stored files.
-    pub fn delete_all(&mut self) {
+    pub(crate) fn delete_all(&mut self) {
         debug_assert!(self.changes.is_empty(), "the open file has ended");
         for file in self.files.values_mut() {
             (0..file.rows).for_each(|position| file.deleted.delete(position));
@@ -286,7 +290,7 @@ impl Index {
     }
 
     /// The current rows of these sorted ids, by file and position.
-    pub fn locate(&self, ids: &[RowId]) -> Result<BTreeMap<&str, BTreeMap<u32, RowId>>, String> {
+    pub(crate) fn locate(&self, ids: &[RowId]) -> Result<BTreeMap<&str, BTreeMap<u32, RowId>>, String> {
         let mut found: BTreeMap<&str, BTreeMap<u32, RowId>> = BTreeMap::new();
         for (name, file) in &self.files {
             file.entries.find(ids, &mut |id, position| {
@@ -299,7 +303,7 @@ impl Index {
     }
 
     /// The deleted positions of each file, in order: all, or those since the last call.
-    pub fn take_deletes(&mut self, all: bool) -> impl Iterator<Item = (&str, Vec<u32>)> {
+    pub(crate) fn take_deletes(&mut self, all: bool) -> impl Iterator<Item = (&str, Vec<u32>)> {
         self.files.iter_mut().map(move |(name, file)| {
             let mut positions = std::mem::take(&mut file.deleted.unwritten);
             if all && file.deleted.count > 0 {

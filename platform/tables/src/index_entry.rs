@@ -8,15 +8,15 @@
 //! ```
 
 /// The bytes of a row id.
-pub const ID_BYTES: usize = 12;
+pub(crate) const ID_BYTES: usize = 12;
 
 /// Identifies the row of a key.
-pub type RowId = u128;
+pub(crate) type RowId = u128;
 
 const ID_MASK: u128 = !(u32::MAX as u128);
 
 /// The id in the first bytes of a digest.
-pub fn id_of(bytes: &[u8]) -> RowId {
+pub(crate) fn id_of(bytes: &[u8]) -> RowId {
     let mut whole = [0; 16];
     whole
         .iter_mut()
@@ -28,7 +28,7 @@ pub fn id_of(bytes: &[u8]) -> RowId {
 
 /// What a change says about the earlier row of its key. Deletes at one position are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpectedRow {
+pub(crate) enum ExpectedRow {
     Present,
     Any,
     Absent,
@@ -36,37 +36,37 @@ pub enum ExpectedRow {
 
 /// The position of a key's row in a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct IndexEntry(u128);
+pub(crate) struct IndexEntry(u128);
 
 impl IndexEntry {
-    pub const BYTES: usize = size_of::<u128>();
+    pub(crate) const BYTES: usize = size_of::<u128>();
 
-    pub fn new(id: RowId, position: u32) -> IndexEntry {
+    pub(crate) fn new(id: RowId, position: u32) -> IndexEntry {
         debug_assert_eq!(id & ID_MASK, id, "an id leaves room for a position");
         IndexEntry(id | u128::from(position))
     }
 
-    pub fn from_bytes(bytes: [u8; IndexEntry::BYTES]) -> IndexEntry {
+    pub(crate) fn from_bytes(bytes: [u8; IndexEntry::BYTES]) -> IndexEntry {
         IndexEntry(u128::from_ne_bytes(bytes))
     }
 
     /// Its form in a temporary file.
-    pub fn to_bytes(self) -> [u8; IndexEntry::BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; IndexEntry::BYTES] {
         self.0.to_ne_bytes()
     }
 
-    pub fn id(self) -> RowId {
+    pub(crate) fn id(self) -> RowId {
         self.0 & ID_MASK
     }
 
-    pub fn position(self) -> u32 {
+    pub(crate) fn position(self) -> u32 {
         self.0 as u32
     }
 }
 
 /// A new row of a key in the open file, or the key's deletion. The changes of one key sort by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyChange(u128);
+pub(crate) struct KeyChange(u128);
 
 impl KeyChange {
     const EXPECTED_MASK: u128 = 0b011;
@@ -74,12 +74,12 @@ impl KeyChange {
     const POSITION_SHIFT: u32 = 3;
 
     /// A row at this position.
-    pub fn row(id: RowId, position: u32, expected: ExpectedRow) -> KeyChange {
+    pub(crate) fn row(id: RowId, position: u32, expected: ExpectedRow) -> KeyChange {
         KeyChange(KeyChange::deletion(id, position, expected).0 | KeyChange::IS_ROW)
     }
 
     /// A deletion that comes before the row at this position.
-    pub fn deletion(id: RowId, position: u32, expected: ExpectedRow) -> KeyChange {
+    pub(crate) fn deletion(id: RowId, position: u32, expected: ExpectedRow) -> KeyChange {
         debug_assert_eq!(id & ID_MASK, id, "an id leaves room for a position");
         assert!(
             position.leading_zeros() >= KeyChange::POSITION_SHIFT,
@@ -88,17 +88,17 @@ impl KeyChange {
         KeyChange(id | u128::from(position << KeyChange::POSITION_SHIFT) | expected as u128)
     }
 
-    pub fn id(self) -> RowId {
+    pub(crate) fn id(self) -> RowId {
         self.0 & ID_MASK
     }
 
     /// `None` for a deletion.
-    pub fn row_position(self) -> Option<u32> {
+    pub(crate) fn row_position(self) -> Option<u32> {
         (self.0 & KeyChange::IS_ROW != 0).then_some(self.0 as u32 >> KeyChange::POSITION_SHIFT)
     }
 
     /// Whether the change says exactly this about its key's earlier row. `Any` is no wildcard here.
-    pub fn expects(self, expected: ExpectedRow) -> bool {
+    pub(crate) fn expects(self, expected: ExpectedRow) -> bool {
         self.0 & KeyChange::EXPECTED_MASK == expected as u128
     }
 }

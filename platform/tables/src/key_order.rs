@@ -26,7 +26,7 @@ const STORED_KEYS_MAX: usize = 128;
 
 /// The partition and the timestamp of the latest record of some keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct KeySample {
+pub(crate) struct KeySample {
     latest: BTreeMap<RowId, (i32, i64)>,
     /// Keys from this id on are left out.
     end: Option<RowId>,
@@ -48,7 +48,7 @@ impl KeySample {
 }
 
 #[derive(Default)]
-pub struct KeyOrder {
+pub(crate) struct KeyOrder {
     current: KeySample,
     /// The keys before the last time at the end. Each partition was at its end at a slightly different moment.
     previous: KeySample,
@@ -56,7 +56,7 @@ pub struct KeyOrder {
 
 impl KeyOrder {
     /// Goes on with what [`KeyOrder::sample`] has returned.
-    pub fn resume(current: KeySample) -> KeyOrder {
+    pub(crate) fn resume(current: KeySample) -> KeyOrder {
         KeyOrder {
             current,
             previous: KeySample::default(),
@@ -65,7 +65,7 @@ impl KeyOrder {
 
     /// Compares a record with the latest of its key, and notes it unless it is older. Only timestamps in different
     /// partitions are compared, so `Equal` means that the order is unknown.
-    pub fn admit(&mut self, id: RowId, partition: i32, timestamp_ms: i64) -> Ordering {
+    pub(crate) fn admit(&mut self, id: RowId, partition: i32, timestamp_ms: i64) -> Ordering {
         let latest = self
             .current
             .latest
@@ -97,30 +97,30 @@ impl KeyOrder {
     }
 
     /// Whether [`KeyOrder::admit`] has known every key.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.current.end.is_none() && self.previous.end.is_none()
     }
 
     /// Call it whenever the table has all of its topic.
-    pub fn reach_end(&mut self) {
+    pub(crate) fn reach_end(&mut self) {
         self.previous = std::mem::take(&mut self.current);
     }
 
     /// The keys that a commit may store, in order.
-    pub fn sampled_ids(&self) -> Vec<RowId> {
+    pub(crate) fn sampled_ids(&self) -> Vec<RowId> {
         self.current.latest.keys().copied().collect()
     }
 
     /// Keeps all keys but `ids` out of later commits, so that an erased key leaves no trace: an id is a digest, from
     /// which a short key can be guessed. The other keys move to `previous`, which is never stored, so this writer still
     /// orders their records.
-    pub fn store_only(&mut self, ids: &BTreeSet<RowId>) {
+    pub(crate) fn store_only(&mut self, ids: &BTreeSet<RowId>) {
         let others = self.current.latest.extract_if(.., |id, _| !ids.contains(id));
         self.previous.latest.extend(others);
     }
 
     /// The few keys that a commit stores. There are none while the table keeps up.
-    pub fn sample(&self) -> KeySample {
+    pub(crate) fn sample(&self) -> KeySample {
         let mut sample = KeySample {
             latest: BTreeMap::new(),
             end: self.current.end,

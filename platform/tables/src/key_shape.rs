@@ -15,14 +15,14 @@ const NAMES_MAX: usize = 100;
 const TIME_MS_MIN: u64 = 100_000_000_000;
 
 /// Klamm's connectors add this last field to single keys that their other fields cannot hold exactly. It is no column.
-pub const EXACT_KEY: &str = "__exact_key";
+pub(crate) const EXACT_KEY: &str = "__exact_key";
 
 const DAY_MS: i64 = 86_400_000;
 
 /// What a row id is computed from; see `row_id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeyEncoding {
+pub(crate) enum KeyEncoding {
     Bytes,
     Json,
     Protobuf,
@@ -31,7 +31,7 @@ pub enum KeyEncoding {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct KeyShape {
+pub(crate) struct KeyShape {
     encoding: KeyEncoding,
     /// Whether it is the primary key of a table that Debezium captures.
     is_captured: bool,
@@ -54,14 +54,14 @@ struct KeyField {
 
 /// Converts the time in a key's field to the unit of the table's row ids.
 #[derive(Clone, Copy, Debug)]
-pub struct UnitChange {
+pub(crate) struct UnitChange {
     field: usize,
     from_ns: i64,
     to_ns: i64,
 }
 
 impl KeyShape {
-    pub fn of(encoding: KeyEncoding, mapping: &SchemaMapping, schema: &Schema) -> KeyShape {
+    pub(crate) fn of(encoding: KeyEncoding, mapping: &SchemaMapping, schema: &Schema) -> KeyShape {
         let field = |name: &str, mention: &Schema| KeyField {
             is_optional: mention.optional && !name.is_empty(),
             ..KeyField::of(name, mapping.resolve(mention))
@@ -82,7 +82,7 @@ impl KeyShape {
     }
 
     /// The shape of a change event's key without a schema.
-    pub fn of_plain(members: &Members<'_>) -> KeyShape {
+    pub(crate) fn of_plain(members: &Members<'_>) -> KeyShape {
         let columns = members.iter().filter(|(name, _)| *name != EXACT_KEY);
         let fields = columns.map(|(name, text)| {
             let kind = if text.starts_with('"') {
@@ -102,7 +102,7 @@ impl KeyShape {
 
     /// Checks that keys of the shape `new` find the rows of this one, and returns the changes that they need for it.
     /// `None` if they do not. `is_rename` tells a captured column's new name from another column.
-    pub fn accept(
+    pub(crate) fn accept(
         &mut self,
         new: &KeyShape,
         is_rename: &dyn Fn(&str, &str) -> bool,
@@ -166,7 +166,7 @@ impl KeyShape {
 /// A key without a schema, with one of its numbers in each other unit that it would have as a point in time. Such a key
 /// does not show that `timestamp(3)` has become `timestamp(6)`, but the table then has a row under one of these.
 /// `members` are slices of `key`.
-pub fn in_other_time_units(key: &str, members: &Members<'_>) -> Vec<String> {
+pub(crate) fn in_other_time_units(key: &str, members: &Members<'_>) -> Vec<String> {
     let mut keys = Vec::new();
     for (_, text) in members {
         let Ok(time) = text.parse::<i64>() else { continue };
@@ -211,7 +211,7 @@ impl KeyField {
 
 impl UnitChange {
     /// A time that the old unit cannot express becomes a value that no old key has.
-    pub fn apply(self, key: &mut Value) {
+    pub(crate) fn apply(self, key: &mut Value) {
         let value = match key {
             Value::Struct(values) => values.get_mut(self.field),
             value => Some(value),

@@ -11,7 +11,7 @@ use crate::key_shape::{EXACT_KEY, KeyEncoding, KeyShape, UnitChange};
 use crate::schema::Type;
 use crate::shape::{IcebergShape, KEY};
 
-pub struct ColumnLayout {
+pub(crate) struct ColumnLayout {
     /// Keeps the schema alive, so that no other gets its address.
     pub _owner: (Option<Arc<Codec>>, Option<Arc<Schema>>),
     /// The indexes of `after` and `op` in Debezium's envelope.
@@ -41,7 +41,11 @@ pub struct ColumnLayout {
 
 impl ColumnLayout {
     /// `language` is `None` for Connect's envelope.
-    pub fn of_key(mapping: &SchemaMapping, mention: &Schema, language: Option<SchemaType>) -> ColumnLayout {
+    pub(crate) fn of_key(
+        mapping: &SchemaMapping,
+        mention: &Schema,
+        language: Option<SchemaType>,
+    ) -> ColumnLayout {
         let schema = mapping.resolve(mention);
         // The branches of a union are no fields: two may have the same name.
         let named = if schema.has(mark::UNION) {
@@ -73,7 +77,7 @@ impl ColumnLayout {
     }
 
     /// With `envelope`, the columns are those of `after`.
-    pub fn of_value(
+    pub(crate) fn of_value(
         mapping: &SchemaMapping,
         mention: &Schema,
         envelope: Option<(usize, usize)>,

@@ -13,7 +13,7 @@ use klamm_http::{BrokerAuth, Credential, Peer, Users};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
-pub const PATH: &str = "/v1/oauth/tokens";
+pub(crate) const PATH: &str = "/v1/oauth/tokens";
 
 /// The users of the catalog's port. Without any, the port is open, and every client gets a token.
 #[derive(Clone, Default)]
@@ -44,7 +44,7 @@ impl CatalogLogins {
     }
 }
 
-pub async fn grant_token(State(logins): State<CatalogLogins>, head: Parts, body: Bytes) -> Response {
+pub(crate) async fn grant_token(State(logins): State<CatalogLogins>, head: Parts, body: Bytes) -> Response {
     let decode = |text: &str| {
         percent_decode_str(&text.replace('+', " "))
             .decode_utf8_lossy()

@@ -3,7 +3,7 @@
 use crate::memory::file_bytes;
 
 /// A file ends at this many rows, or at [`file_bytes`].
-pub const FILE_ROWS: u32 = 1 << 20;
+pub(crate) const FILE_ROWS: u32 = 1 << 20;
 
 /// This many files of about one size are merged. A row is thus rewritten once for each factor of 8 that its file grows.
 const MERGED_AT_ONCE: usize = 8;
@@ -16,16 +16,16 @@ const MERGE_BYTES: u64 = 256 << 20;
 
 /// This many of the newest snapshots are listed, and at most this many older ones. Each commit writes the whole list. It
 /// has room for a week of one commit a minute, with their merges.
-pub const RECENT_SNAPSHOTS: usize = 15_000;
+pub(crate) const RECENT_SNAPSHOTS: usize = 15_000;
 const OLDER_SNAPSHOTS: i64 = 16;
 
 /// The memory of a listed snapshot, and how many of the newest stay however short memory is.
-pub const SNAPSHOT_BYTES: usize = 1600;
+pub(crate) const SNAPSHOT_BYTES: usize = 1600;
 const RECENT_SNAPSHOTS_MIN: usize = 16;
 
 /// The sizes of a data file that decide whether it is merged.
 #[derive(Clone, Copy, Debug)]
-pub struct FileSize {
+pub(crate) struct FileSize {
     pub bytes: u64,
     pub rows: u32,
     pub deleted: u32,
@@ -35,7 +35,7 @@ pub struct FileSize {
 
 /// The indexes of the files to rewrite: those that are due or of which a third is deleted, and small ones of which there
 /// are enough.
-pub fn to_merge(files: &[FileSize]) -> Vec<usize> {
+pub(crate) fn to_merge(files: &[FileSize]) -> Vec<usize> {
     let class = |file: &FileSize| {
         let is_small = file.bytes < file_bytes() as u64 / 2 && file.rows < FILE_ROWS / 2;
         is_small.then(|| (file.bytes / (TINY_BYTES / 8)).max(1).ilog(8) as usize)
@@ -62,7 +62,12 @@ pub fn to_merge(files: &[FileSize]) -> Vec<usize> {
 /// Which of the snapshots with these times stay listed. The first that stays was current `retention_ms` ago, or is the
 /// table's first. Files go only when that one does, so thinning out those after it harms no query. The newest
 /// snapshots may take `memory_bytes`.
-pub fn kept_snapshots(times_ms: &[i64], now_ms: i64, retention_ms: i64, memory_bytes: usize) -> Vec<bool> {
+pub(crate) fn kept_snapshots(
+    times_ms: &[i64],
+    now_ms: i64,
+    retention_ms: i64,
+    memory_bytes: usize,
+) -> Vec<bool> {
     let recent = (memory_bytes / SNAPSHOT_BYTES).clamp(RECENT_SNAPSHOTS_MIN, RECENT_SNAPSHOTS);
     let first = times_ms
         .iter()

@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 use crate::store::{Folder, Object};
 
 /// The id of a column, and its lowest and highest value.
-pub type Bounds = (i32, Vec<u8>, Vec<u8>);
+pub(crate) type Bounds = (i32, Vec<u8>, Vec<u8>);
 
 /// The field that the manifests of 0.2.0 lack.
 const SKIPPED_LENGTH: &str = "block_size_in_bytes";
@@ -26,7 +26,7 @@ const MARKER: &[u8; 16] = b"klamm.iceberg.v2";
 
 /// A Parquet file of a table.
 #[derive(Clone, Debug, PartialEq)]
-pub struct File {
+pub(crate) struct File {
     pub object: Object,
     pub rows: u32,
     /// Whether it has position deletes, and not rows.
@@ -38,14 +38,14 @@ pub struct File {
 
 /// What readers use to skip a file.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct FileMetrics {
+pub(crate) struct FileMetrics {
     pub bounds: Vec<Bounds>,
     /// Empty in a manifest of 0.2.0.
     pub counts: Vec<ColumnCounts>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ColumnCounts {
+pub(crate) struct ColumnCounts {
     pub id: i32,
     /// With nulls and NaN.
     pub values: u64,
@@ -55,7 +55,7 @@ pub struct ColumnCounts {
 
 /// A list of files of one kind.
 #[derive(Clone, Debug)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     pub object: Object,
     pub is_deletes: bool,
     /// The sequence number of the commit that wrote it.
@@ -67,7 +67,7 @@ pub struct Manifest {
 
 impl Manifest {
     /// Stores a manifest for files of one kind. With `are_removed`, it says that the commit removes them.
-    pub fn write(
+    pub(crate) fn write(
         folder: &Folder,
         schema: &Json,
         sequence: i64,
@@ -126,7 +126,11 @@ impl Manifest {
     }
 
     /// Stores a manifest list.
-    pub fn write_list(folder: &Folder, sequence: i64, manifests: &[Manifest]) -> Result<Object, String> {
+    pub(crate) fn write_list(
+        folder: &Folder,
+        sequence: i64,
+        manifests: &[Manifest],
+    ) -> Result<Object, String> {
         let mut out = AvroWriter::default();
         for manifest in manifests {
             let count = |is_added: bool, of: fn(&File) -> i64| {
@@ -163,7 +167,7 @@ impl Manifest {
     }
 
     /// Reads a manifest list, and the files that its manifests do not remove.
-    pub fn read_list(folder: &Folder, list: &Object) -> Result<Vec<Manifest>, String> {
+    pub(crate) fn read_list(folder: &Folder, list: &Object) -> Result<Vec<Manifest>, String> {
         let damaged = |object: &Object| format!("{} is damaged", folder.url_of(&object.name));
         let listed = AvroReader::values(&folder.read(list)?, &mut |from, _| from.manifest(folder));
         let mut manifests = listed.ok_or_else(|| damaged(list))?;

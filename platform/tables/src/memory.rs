@@ -11,21 +11,21 @@ use klamm_support::sync::lock;
 const BLOCK_BYTES: usize = 8 << 10;
 
 /// A row group ends when its rows take this much memory: 16 MiB, or less in a small pool.
-pub fn row_group_bytes() -> usize {
+pub(crate) fn row_group_bytes() -> usize {
     TABLE_ROWS.capacity() / 6
 }
 
 /// A file ends at the row group that reaches this size: 32 MiB, or less in a small pool. It is written in memory.
-pub fn file_bytes() -> usize {
+pub(crate) fn file_bytes() -> usize {
     TABLE_ROWS.capacity() / 3
 }
 
 /// Copies the strings of buffered rows. A slice would keep its whole record in memory, which no permit counts.
 #[derive(Default)]
-pub struct ValueArena(BytesMut);
+pub(crate) struct ValueArena(BytesMut);
 
 impl ValueArena {
-    pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if self.0.capacity() < bytes.len() {
             if bytes.len() > BLOCK_BYTES / 4 {
                 return Bytes::copy_from_slice(bytes);
@@ -44,11 +44,11 @@ static SLOT_FREED: Condvar = Condvar::new();
 
 /// The right to encode a row group, of which there is one for each processor. An encoder takes some MiB, and hundreds
 /// of tables may commit at the same moment.
-pub struct EncoderSlot(());
+pub(crate) struct EncoderSlot(());
 
 impl EncoderSlot {
     /// Blocks until a slot is free.
-    pub fn acquire() -> EncoderSlot {
+    pub(crate) fn acquire() -> EncoderSlot {
         let free = lock(&FREE_SLOTS);
         let free = SLOT_FREED.wait_while(free, |free| *free == 0);
         *free.unwrap_or_else(PoisonError::into_inner) -= 1;

@@ -10,12 +10,12 @@ use crate::schema::Column;
 use crate::store::{Folder, Object};
 
 /// The entry of a snapshot's summary with the size of its manifest list.
-pub const LIST_BYTES: &str = "klamm.manifest-list-bytes";
+pub(crate) const LIST_BYTES: &str = "klamm.manifest-list-bytes";
 
 /// The parts that change. [`Metadata::to_bytes`] adds the others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Metadata {
+pub(crate) struct Metadata {
     pub table_uuid: String,
     pub location: String,
     pub last_sequence_number: i64,
@@ -32,7 +32,7 @@ pub struct Metadata {
 /// The table after one commit. Its id is its sequence number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub snapshot_id: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_snapshot_id: Option<i64>,
@@ -44,7 +44,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn list(&self, folder: &Folder) -> Result<Object, String> {
+    pub(crate) fn list(&self, folder: &Folder) -> Result<Object, String> {
         let bytes = self.summary.get(LIST_BYTES).and_then(|bytes| bytes.parse().ok());
         Ok(Object {
             name: folder.name_of(&self.manifest_list)?.to_owned(),
@@ -54,7 +54,7 @@ impl Snapshot {
 }
 
 impl Metadata {
-    pub fn new(location: &str, schema: &Column) -> Metadata {
+    pub(crate) fn new(location: &str, schema: &Column) -> Metadata {
         let digits = format!("{:032x}", rand::random::<u128>());
         Metadata {
             table_uuid: [0..8, 8..12, 12..16, 16..20, 20..32]
@@ -71,12 +71,12 @@ impl Metadata {
         }
     }
 
-    pub fn schema(&self) -> &Json {
+    pub(crate) fn schema(&self) -> &Json {
         self.schemas.last().unwrap_or(&Json::Null)
     }
 
     /// Makes this the current schema, unless it is.
-    pub fn set_schema(&mut self, schema: &Column) {
+    pub(crate) fn set_schema(&mut self, schema: &Column) {
         if *self.schema() != schema.to_json(self.current_schema_id) {
             self.current_schema_id += 1;
             self.last_column_id = schema.last_id();
@@ -85,13 +85,13 @@ impl Metadata {
     }
 
     /// Whether [`Metadata::expire`] would let files go.
-    pub fn has_expired(&self, now_ms: i64, retention_ms: i64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: i64, retention_ms: i64) -> bool {
         let second = self.snapshots.get(1);
         second.is_some_and(|second| second.timestamp_ms <= now_ms.saturating_sub(retention_ms))
     }
 
     /// Removes old snapshots, and the schemas that only they have.
-    pub fn expire(&mut self, now_ms: i64, retention_ms: i64, memory_bytes: usize) {
+    pub(crate) fn expire(&mut self, now_ms: i64, retention_ms: i64, memory_bytes: usize) {
         let times = Vec::from_iter(self.snapshots.iter().map(|snapshot| snapshot.timestamp_ms));
         let mut kept = kept_snapshots(&times, now_ms, retention_ms, memory_bytes).into_iter();
         self.snapshots.retain(|_| kept.next() == Some(true));
@@ -103,7 +103,7 @@ impl Metadata {
     }
 
     /// The content of its file.
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         // The snapshots may be many, so no tree is built of them.
         #[derive(Serialize)]
         #[serde(rename_all = "kebab-case")]

@@ -21,14 +21,14 @@ const REST: &str = "_rest";
 const REST_FIELD: &str = "JSON that fits no other column";
 
 /// No column is inferred beyond this many. Objects whose names are data would fill any table.
-pub const COLUMNS_MAX: i32 = 1_000;
+pub(crate) const COLUMNS_MAX: i32 = 1_000;
 
 /// How many of the next values are searched for fractions.
-pub const LOOKAHEAD: usize = 1_000;
+pub(crate) const LOOKAHEAD: usize = 1_000;
 
 /// Infers the columns of one table.
 #[derive(Default)]
-pub struct ColumnInference {
+pub(crate) struct ColumnInference {
     /// The next values of the topic. They are searched only if a whole number needs a new column.
     upcoming: Vec<Bytes>,
     /// The names of their members that have a fraction. JavaScript writes the price 10.00 as 10, and Iceberg cannot
@@ -44,13 +44,13 @@ pub struct ColumnInference {
 }
 
 impl ColumnInference {
-    pub fn look_ahead(&mut self, upcoming: Vec<Bytes>) {
+    pub(crate) fn look_ahead(&mut self, upcoming: Vec<Bytes>) {
         self.upcoming = upcoming;
         self.fractional.clear();
     }
 
     /// Puts an object's members into a row, and adds columns for them. Returns whether the schema has changed.
-    pub fn fill(&mut self, members: Members<'_>, schema: &mut Column, row: &mut Vec<Value>) -> bool {
+    pub(crate) fn fill(&mut self, members: Members<'_>, schema: &mut Column, row: &mut Vec<Value>) -> bool {
         if self.columns == 0 {
             self.columns = schema.last_id();
         }
@@ -206,12 +206,12 @@ impl ColumnInference {
 }
 
 /// Whether this is the column [`REST`], which has the JSON that fits no other.
-pub fn is_rest(column: &Column) -> bool {
+pub(crate) fn is_rest(column: &Column) -> bool {
     column.holds(REST_FIELD) && column.name.starts_with(REST)
 }
 
 /// Puts JSON into the column [`REST`]. Returns whether that had to be added.
-pub fn put_rest(json: &str, schema: &mut Column, row: &mut Vec<Value>) -> bool {
+pub(crate) fn put_rest(json: &str, schema: &mut Column, row: &mut Vec<Value>) -> bool {
     let found = schema.children.iter().position(is_rest);
     let at = found.unwrap_or_else(|| {
         let mut last = schema.last_id();
@@ -230,7 +230,7 @@ pub fn put_rest(json: &str, schema: &mut Column, row: &mut Vec<Value>) -> bool {
 /// The members of a value that its schema does not declare, and the numbers of which a double loses digits, at their
 /// paths. A list or a map with one is returned whole. So is any value beyond the `budget`, as unions inside unions
 /// multiply the work.
-pub fn undeclared(
+pub(crate) fn undeclared(
     mapping: &SchemaMapping,
     schema: &Schema,
     text: &str,

@@ -30,7 +30,7 @@ impl SchemaPolicy {
     }
 }
 
-pub struct TopicRegistry<'a> {
+pub(crate) struct TopicRegistry<'a> {
     pub topic: &'a str,
     pub schemas: &'a Schemas,
     pub policy: &'a SchemaPolicy,

@@ -19,12 +19,12 @@ const NAMES_MAX: usize = 1_000;
 /// key's fields may be reordered. A new name takes a position that its schema leaves empty, so fields may be renamed
 /// too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyPositions(BTreeMap<String, usize>);
+pub(crate) struct KeyPositions(BTreeMap<String, usize>);
 
 impl KeyPositions {
     /// Returns the positions of the fields of a key's schema, and assigns positions to new names. Nothing changes on an
     /// error.
-    pub fn of(&mut self, names: &[String]) -> Result<Vec<usize>, String> {
+    pub(crate) fn of(&mut self, names: &[String]) -> Result<Vec<usize>, String> {
         let mut taken = BTreeMap::new();
         for name in names {
             if let Some(other) = self
@@ -58,24 +58,24 @@ impl KeyPositions {
 }
 
 /// The row id of a key without a schema.
-pub fn from_bytes(key: &[u8]) -> RowId {
+pub(crate) fn from_bytes(key: &[u8]) -> RowId {
     digest(|digest| sized(b'r', key, digest))
 }
 
 /// The row id of a JSON key, from its text. Decoding can leave members out, so that different keys would share a row.
-pub fn from_json_key(body: &[u8]) -> Option<RowId> {
+pub(crate) fn from_json_key(body: &[u8]) -> Option<RowId> {
     let text = raw::text_of(body).ok()?;
     Some(digest(|digest| feed_json(text, digest)))
 }
 
 /// The row id of a Protobuf key, from its bytes. Decoding can leave fields out, as in JSON.
-pub fn from_protobuf(body: &[u8]) -> RowId {
+pub(crate) fn from_protobuf(body: &[u8]) -> RowId {
     digest(|digest| sized(b'p', without_indexes(body), digest))
 }
 
 /// The row id of a key in Avro or in Connect's envelope. If the key is a struct, `positions` are those of its fields.
 /// `scales` are those of its decimal fields, or its own.
-pub fn from_value(key: &Value, positions: &[usize], scales: &[Option<i32>]) -> RowId {
+pub(crate) fn from_value(key: &Value, positions: &[usize], scales: &[Option<i32>]) -> RowId {
     let is_plain = positions.iter().copied().eq(0..positions.len()) && scales.iter().all(Option::is_none);
     match (key, scales) {
         _ if is_plain => digest(|digest| feed(key, digest)),

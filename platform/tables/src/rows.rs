@@ -31,7 +31,7 @@ const SCHEMAS_MAX: usize = 1_000;
 const SUBJECTS_MAX: usize = 200;
 
 /// The schema registry. An error means that it is temporarily unavailable.
-pub trait Registry {
+pub(crate) trait Registry {
     /// `None` if there is no such schema.
     fn codec(&mut self, schema: SchemaKey) -> Result<Option<Arc<Codec>>, String>;
 
@@ -46,7 +46,7 @@ pub trait Registry {
 }
 
 /// Whether a table may show a schema.
-pub enum SchemaAccess {
+pub(crate) enum SchemaAccess {
     Granted,
     /// The schema is under these subjects of other topics, and the cluster has no ACLs.
     Unchecked(Vec<String>),
@@ -76,7 +76,7 @@ impl Mode {
 }
 
 /// What a record does to its table.
-pub enum RowChange {
+pub(crate) enum RowChange {
     Append(Vec<Value>),
     /// With the columns that keep the values of the key's old row.
     Upsert(RowId, Vec<Value>, Vec<usize>),
@@ -119,7 +119,7 @@ enum RecordValue<'a> {
 }
 
 /// Translates the records of one topic.
-pub struct RecordTranslator {
+pub(crate) struct RecordTranslator {
     mode: Mode,
     /// `klamm.table.infer.columns`.
     infers_columns: bool,
@@ -153,7 +153,7 @@ pub struct RecordTranslator {
 
 impl RecordTranslator {
     /// The caller fills in the public fields of a table that exists.
-    pub fn new(mode: Mode, infers_columns: bool, rules: RecordRules) -> RecordTranslator {
+    pub(crate) fn new(mode: Mode, infers_columns: bool, rules: RecordRules) -> RecordTranslator {
         RecordTranslator {
             mode,
             infers_columns: infers_columns || rules.infers_columns,
@@ -176,7 +176,7 @@ impl RecordTranslator {
     }
 
     /// Announces the records that are translated next.
-    pub fn prepare(&mut self, records: &[ConsumedRecord]) {
+    pub(crate) fn prepare(&mut self, records: &[ConsumedRecord]) {
         // A producer may have registered a later version just before it wrote them.
         self.json_schema = None;
         let mut values = records.iter().filter_map(|record| record.value.as_ref());
@@ -191,22 +191,22 @@ impl RecordTranslator {
     }
 
     /// Drops the values that [`Self::prepare`] has kept. No permit counts them once their records are applied.
-    pub fn release_records(&mut self) {
+    pub(crate) fn release_records(&mut self) {
         self.inference.look_ahead(Vec::new());
     }
 
     /// Whether members of plain JSON get columns.
-    pub fn infers_columns(&self) -> bool {
+    pub(crate) fn infers_columns(&self) -> bool {
         self.infers_columns
     }
 
     /// Whether `klamm.table.infer.columns` would give the table more columns.
-    pub fn can_infer_columns(&self) -> bool {
+    pub(crate) fn can_infer_columns(&self) -> bool {
         self.rules.has_plain_json && self.is_typed == Some(false) && !self.infers_columns
     }
 
     /// Lets the next key have any shape, as the table has no rows.
-    pub fn forget_key_shape(&mut self) {
+    pub(crate) fn forget_key_shape(&mut self) {
         self.rules.key_shape = None;
         self.layouts
             .values_mut()
@@ -217,7 +217,7 @@ impl RecordTranslator {
     ///
     /// # Errors
     /// If the registry is unavailable, or there is no memory for the values. The table must then be opened again.
-    pub fn translate(
+    pub(crate) fn translate(
         &mut self,
         record: &ConsumedRecord,
         schema: &mut Column,
@@ -796,7 +796,7 @@ fn is_envelope(content: &[u8]) -> bool {
 }
 
 /// The value of the column `_kafka`.
-pub fn kafka_column(record: &ConsumedRecord, id: Option<RowId>) -> Value {
+pub(crate) fn kafka_column(record: &ConsumedRecord, id: Option<RowId>) -> Value {
     // Copies, as a slice would keep the whole record in memory, which may be far larger than its row.
     let bytes = |bytes: &Option<Bytes>| {
         bytes
@@ -822,7 +822,7 @@ pub fn kafka_column(record: &ConsumedRecord, id: Option<RowId>) -> Value {
 }
 
 /// The id in a row of a table with upserts.
-pub fn id_in(row: &[Value]) -> Option<RowId> {
+pub(crate) fn id_in(row: &[Value]) -> Option<RowId> {
     match row.first()? {
         Value::Struct(kafka) => match kafka.last()? {
             Value::Bytes(id) => Some(id_of(id)),

@@ -7,14 +7,14 @@ use klamm_formats::data::Value;
 use serde_json::{Value as Json, json};
 
 /// The column with a record's partition, offset, key and headers. It is the first of every row, and is shown last.
-pub const KAFKA: &str = "_kafka";
+pub(crate) const KAFKA: &str = "_kafka";
 
 /// The field of [`KAFKA`] that stands for the key in a table with upserts.
-pub const ROW_ID: &str = "row_id";
+pub(crate) const ROW_ID: &str = "row_id";
 
 /// A type of Iceberg.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Type {
+pub(crate) enum Type {
     Boolean,
     Int,
     Long,
@@ -52,7 +52,7 @@ const NAMES: [(Type, &str); 14] = [
 
 impl Type {
     /// Its name, without the digits of a decimal.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         let found = NAMES.iter().find(|(kind, _)| *kind == self);
         found.map_or("decimal", |(_, name)| name)
     }
@@ -70,7 +70,7 @@ impl Type {
 }
 
 /// Sets a column of a row or struct, which may lack it so far.
-pub fn set(row: &mut Vec<Value>, at: usize, value: Value) {
+pub(crate) fn set(row: &mut Vec<Value>, at: usize, value: Value) {
     if row.len() <= at {
         row.resize_with(at + 1, Value::default);
     }
@@ -79,7 +79,7 @@ pub fn set(row: &mut Vec<Value>, at: usize, value: Value) {
 
 /// A column, a part of one, or with the id 0 a whole schema.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     /// 0 until [`Column::number`] gives it one.
     pub id: i32,
     pub name: String,
@@ -93,7 +93,7 @@ pub struct Column {
 
 impl Column {
     /// An optional column.
-    pub fn new(name: &str, kind: Type, children: Vec<Column>) -> Column {
+    pub(crate) fn new(name: &str, kind: Type, children: Vec<Column>) -> Column {
         Column {
             id: 0,
             name: name.to_owned(),
@@ -104,21 +104,21 @@ impl Column {
         }
     }
 
-    pub fn leaf(name: &str, kind: Type) -> Column {
+    pub(crate) fn leaf(name: &str, kind: Type) -> Column {
         Column::new(name, kind, Vec::new())
     }
 
     /// The name of the field that it holds. A field has several columns once its type has changed.
-    pub fn field_name(&self) -> &str {
+    pub(crate) fn field_name(&self) -> &str {
         self.field.as_ref().unwrap_or(&self.name)
     }
 
-    pub fn holds(&self, field: &str) -> bool {
+    pub(crate) fn holds(&self, field: &str) -> bool {
         self.field_name() == field
     }
 
     /// Adds a column that has its field's name to a struct, under a name that is free there. Returns its index.
-    pub fn append_to(mut self, columns: &mut Vec<Column>, reserved: &[&str]) -> usize {
+    pub(crate) fn append_to(mut self, columns: &mut Vec<Column>, reserved: &[&str]) -> usize {
         let field = self.field_name().to_owned();
         // Readers take a dot for the step into a struct, and most of them ignore the case of letters.
         self.name = self.name.replace('.', "_");
@@ -136,7 +136,7 @@ impl Column {
     }
 
     /// The schema that every table begins with.
-    pub fn first_schema(has_row_ids: bool) -> Column {
+    pub(crate) fn first_schema(has_row_ids: bool) -> Column {
         let header = vec![
             Column::leaf("key", Type::String),
             Column::leaf("value", Type::Binary),
@@ -164,7 +164,7 @@ impl Column {
     }
 
     /// The schema of files with position deletes, whose ids the specification reserves.
-    pub fn deletes_schema() -> Column {
+    pub(crate) fn deletes_schema() -> Column {
         let required = |id, column| Column {
             id,
             is_required: true,
@@ -179,7 +179,7 @@ impl Column {
 
     /// Gives ids after `last` to the columns below that have none. Catalogs number a new table in the same order: all
     /// fields of a struct, and then their parts.
-    pub fn number(&mut self, last: &mut i32) {
+    pub(crate) fn number(&mut self, last: &mut i32) {
         for child in self.children.iter_mut().filter(|child| child.id == 0) {
             *last += 1;
             child.id = *last;
@@ -187,22 +187,22 @@ impl Column {
         self.children.iter_mut().for_each(|child| child.number(last));
     }
 
-    pub fn last_id(&self) -> i32 {
+    pub(crate) fn last_id(&self) -> i32 {
         self.children.iter().map(Column::last_id).fold(self.id, i32::max)
     }
 
-    pub fn leaf_count(&self) -> usize {
+    pub(crate) fn leaf_count(&self) -> usize {
         self.children.iter().map(Column::leaf_count).sum::<usize>().max(1)
     }
 
     /// Whether it differs from an earlier form of itself only by further fields.
-    pub fn extends(&self, old: &Column) -> bool {
+    pub(crate) fn extends(&self, old: &Column) -> bool {
         let mut pairs = self.children.iter().zip(&old.children);
         self.kind == old.kind && pairs.all(|(new, old)| new.extends(old))
     }
 
     /// A schema as JSON.
-    pub fn to_json(&self, schema_id: i32) -> Json {
+    pub(crate) fn to_json(&self, schema_id: i32) -> Json {
         let mut json = self.type_json();
         if let Some(fields) = json["fields"].as_array_mut() {
             fields.sort_by_key(|field| field["name"] == KAFKA);
@@ -238,7 +238,7 @@ impl Column {
     }
 
     /// The opposite of [`Column::to_json`].
-    pub fn from_json(json: &Json) -> Result<Column, String> {
+    pub(crate) fn from_json(json: &Json) -> Result<Column, String> {
         Column::parse(&0.into(), "table", true, json)
             .ok_or_else(|| "a schema of the table cannot be read".to_owned())
     }

@@ -13,13 +13,13 @@ use crate::columns::unscaled;
 use crate::schema::{Column, KAFKA, Type, set};
 
 /// The column with a key that has a schema.
-pub const KEY: &str = "_key";
+pub(crate) const KEY: &str = "_key";
 
 /// The most columns of a table, with those in structs, lists and maps.
 const COLUMNS_MAX: i32 = 5_000;
 
 /// Deeper parts of a value are kept as JSON.
-pub const DEPTH_MAX: usize = 16;
+pub(crate) const DEPTH_MAX: usize = 16;
 
 /// A part that is kept as JSON may become as long as that of a record with this size.
 const JSON_SOURCE_BYTES: usize = 32 << 10;
@@ -59,7 +59,7 @@ enum Conversion {
 
 /// A schema, or a part of one.
 #[derive(Clone, Debug)]
-pub struct IcebergShape {
+pub(crate) struct IcebergShape {
     pub name: String,
     pub kind: Type,
     conversion: Conversion,
@@ -83,7 +83,7 @@ enum OverflowColumn {
 }
 
 /// Why a value is not converted.
-pub enum ConvertError {
+pub(crate) enum ConvertError {
     /// The shape has to be [fitted](IcebergShape::fit) again. Then the value gets a column.
     NeedsColumn,
     Unfit(ValueError),
@@ -97,12 +97,16 @@ impl ConvertError {
 
 impl IcebergShape {
     /// The shape of a schema of this mapping.
-    pub fn of(name: &str, mapping: &Arc<SchemaMapping>, schema: &Schema) -> Result<IcebergShape, ValueError> {
+    pub(crate) fn of(
+        name: &str,
+        mapping: &Arc<SchemaMapping>,
+        schema: &Schema,
+    ) -> Result<IcebergShape, ValueError> {
         IcebergShape::build(name, mapping, schema, &mut Vec::new(), &mut { COLUMNS_MAX })
     }
 
     /// Makes times of the strings that have JSON Schema's `date-time` or `date`.
-    pub fn use_time_formats(&mut self) {
+    pub(crate) fn use_time_formats(&mut self) {
         self.children.iter_mut().for_each(IcebergShape::use_time_formats);
         match self.conversion {
             Conversion::Zoned if self.is_formatted => self.kind = Type::TimestampTz,
@@ -175,7 +179,11 @@ impl IcebergShape {
 
     /// Changes a table's schema so that it takes these fields, and notes the column of each. Nothing changes on an error.
     /// Only the shape of a key may have the column [`KEY`].
-    pub fn fit(fields: &mut [IcebergShape], schema: &mut Column, is_key: bool) -> Result<(), ValueError> {
+    pub(crate) fn fit(
+        fields: &mut [IcebergShape],
+        schema: &mut Column,
+        is_key: bool,
+    ) -> Result<(), ValueError> {
         let mut grown = schema.clone();
         let reserved: &[&str] = if is_key { &[KAFKA] } else { &[KAFKA, KEY] };
         fit_fields(fields, &mut grown.children, reserved);
@@ -232,7 +240,7 @@ impl IcebergShape {
     }
 
     /// Puts a field's value into its column of a row or struct, or into its second column.
-    pub fn put(&mut self, value: Value, row: &mut Vec<Value>) -> Result<(), ConvertError> {
+    pub(crate) fn put(&mut self, value: Value, row: &mut Vec<Value>) -> Result<(), ConvertError> {
         if value.is_null() {
             return Ok(());
         }
@@ -253,7 +261,7 @@ impl IcebergShape {
     }
 
     /// The value for the shape's column.
-    pub fn convert(&mut self, value: Value) -> Result<Value, ConvertError> {
+    pub(crate) fn convert(&mut self, value: Value) -> Result<Value, ConvertError> {
         let text = |text: Result<String, String>| match text {
             Ok(text) => Ok(Value::String(text.into())),
             Err(problem) => Err(ConvertError::unfit(problem)),
@@ -424,13 +432,13 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The value for a `timestamptz` of a time with an offset, such as 2026-01-31T12:00:00Z. Iceberg has no leap seconds.
-pub fn parse_instant(text: &str) -> Option<Value> {
+pub(crate) fn parse_instant(text: &str) -> Option<Value> {
     let time = text.parse::<DateTime<FixedOffset>>().ok()?;
     (time.timestamp_subsec_nanos() < 1_000_000_000).then(|| Value::Int(time.timestamp_micros()))
 }
 
 /// The value for a `date` of a text such as 2026-01-31.
-pub fn parse_date(text: &str) -> Option<Value> {
+pub(crate) fn parse_date(text: &str) -> Option<Value> {
     let midnight = text.parse::<NaiveDate>().ok()?.and_hms_opt(0, 0, 0)?;
     Some(Value::Int(midnight.and_utc().timestamp() / 86_400))
 }
@@ -463,7 +471,7 @@ fn fit_fields(fields: &mut [IcebergShape], columns: &mut Vec<Column>, reserved: 
 }
 
 /// Whether a whole number is a time of day or a point in time, and how many nanoseconds its unit has.
-pub fn time_unit(schema: &Schema) -> Option<(Type, i64)> {
+pub(crate) fn time_unit(schema: &Schema) -> Option<(Type, i64)> {
     let name = schema.name.as_deref().unwrap_or_default();
     let name = schema.parameter(mark::AVRO_TIME).unwrap_or(name);
     Some(match type_of(schema) {

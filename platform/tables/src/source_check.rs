@@ -18,7 +18,7 @@ const TABLES_MAX: usize = 1_000;
 /// Whether a table has a row for each row of its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Coverage {
+pub(crate) enum Coverage {
     /// It has read its topic from offset 0, and no event yet.
     Unread,
     #[default]
@@ -31,7 +31,7 @@ pub enum Coverage {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SourceCheck {
+pub(crate) struct SourceCheck {
     pub coverage: Coverage,
     /// Whether the user has accepted an insert under a used key. Those are ordinary if keys are not unique in the source.
     pub allows_reused_keys: bool,
@@ -45,14 +45,14 @@ pub struct SourceCheck {
 
 impl SourceCheck {
     /// Call it for a table that has rows. If 0.2.0 has written them, their positions are not known.
-    pub fn resume(&mut self, now_ms: i64) {
+    pub(crate) fn resume(&mut self, now_ms: i64) {
         if self.tables.is_empty() {
             self.copied_ms = self.copied_ms.max(now_ms);
         }
     }
 
     /// Notes the event of a row, and returns what it says about the key's earlier row.
-    pub fn admit(&mut self, event: &ChangeEvent, partition: usize, timestamp_ms: i64) -> ExpectedRow {
+    pub(crate) fn admit(&mut self, event: &ChangeEvent, partition: usize, timestamp_ms: i64) -> ExpectedRow {
         if !self.tables.contains(&event.table) {
             let has_capacity = self.tables.len() < TABLES_MAX;
             self.tables.insert(if has_capacity { event.table } else { 0 });
@@ -83,25 +83,25 @@ impl SourceCheck {
     }
 
     /// Notes a change that has found no row. Returns whether that is a contradiction.
-    pub fn miss_row(&mut self) -> bool {
+    pub(crate) fn miss_row(&mut self) -> bool {
         std::mem::replace(&mut self.coverage, Coverage::Partial) == Coverage::Complete
     }
 
     /// Notes an ALTER TABLE of the key's types, which may have rewritten its values. If all changes so far have found
     /// their rows, later ones have to as well.
-    pub fn alter_key(&mut self) {
+    pub(crate) fn alter_key(&mut self) {
         if self.coverage == Coverage::Unknown {
             self.coverage = Coverage::Complete;
         }
     }
 
     /// Forgets which tables the rows are from, as some of those may never have an event again.
-    pub fn forget_tables(&mut self) {
+    pub(crate) fn forget_tables(&mut self) {
         self.tables.clear();
     }
 
     /// Notes a truncate event. Returns whether all rows are gone: a topic may have the rows of several tables.
-    pub fn truncate(&mut self, event: &ChangeEvent) -> bool {
+    pub(crate) fn truncate(&mut self, event: &ChangeEvent) -> bool {
         self.tables.remove(&event.table);
         // An incremental snapshot may follow, and changes come before it has their rows.
         if self.coverage != Coverage::Partial {

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct StaleNotice {
+pub(crate) struct StaleNotice {
     pub topic_id: String,
     /// The topic's end offsets at that moment.
     pub offsets: Vec<i64>,
@@ -15,7 +15,7 @@ pub struct StaleNotice {
 
 impl StaleNotice {
     /// What is wrong with a table whose rows are from these offsets on, and the remedy. `None` if they are all newer.
-    pub fn message(&self, first_offsets: &[i64]) -> Option<String> {
+    pub(crate) fn message(&self, first_offsets: &[i64]) -> Option<String> {
         let firsts = first_offsets.iter().chain(std::iter::repeat(&0));
         let has_older_rows = self.offsets.iter().zip(firsts).any(|(end, first)| first < end);
         has_older_rows.then(|| {

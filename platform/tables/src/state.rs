@@ -13,7 +13,7 @@ use crate::source_check::SourceCheck;
 /// Times are milliseconds since 1970, or 0 for never.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TableState {
+pub(crate) struct TableState {
     pub rules: RecordRules,
     /// Why the rows differ from the source. A TRUNCATE, another table or the user's acceptance ends that.
     pub inconsistency: Option<Inconsistency>,
@@ -43,7 +43,7 @@ pub struct TableState {
 /// Decisions about a table's records that outlast its writer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RecordRules {
+pub(crate) struct RecordRules {
     /// Whether it opens every record that has the field names of Debezium's envelope. A table that began so has to go on so.
     #[serde(rename = "is_from_0_2")]
     pub finds_envelope_by_names: bool,
@@ -66,7 +66,7 @@ pub struct RecordRules {
 /// A change of the source that a table cannot follow. All but the last concern only upserts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Inconsistency {
+pub(crate) enum Inconsistency {
     ChangedKey,
     MovedKeys,
     UnorderedTruncate,
@@ -78,7 +78,7 @@ pub enum Inconsistency {
 
 impl Inconsistency {
     /// What is wrong, and the remedy.
-    pub fn message(self) -> &'static str {
+    pub(crate) fn message(self) -> &'static str {
         match self {
             Inconsistency::ChangedKey => {
                 "its key has changed its fields or their types, so updates and deletes may miss the older rows. Empty \

@@ -249,7 +249,7 @@ impl TableStatus {
 
 /// The content of the status topic.
 #[derive(Default)]
-pub struct StatusLog {
+pub(crate) struct StatusLog {
     /// By folder and node, each with the offset of its record.
     statuses: BTreeMap<(String, i32), (i64, TableStatus)>,
     pub syncs: BTreeMap<String, Vec<i64>>,
@@ -269,13 +269,13 @@ pub struct StatusLog {
 
 impl StatusLog {
     /// Whether it knows every table that existed when this node began to read.
-    pub fn is_loaded(&self) -> bool {
+    pub(crate) fn is_loaded(&self) -> bool {
         self.first_end.is_some_and(|end| self.next >= end)
     }
 
     /// Applies a record of the topic. Ignores records that it does not understand, which another release may have
     /// written.
-    pub fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Option<()> {
+    pub(crate) fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Option<()> {
         let (folder, what) = std::str::from_utf8(key).ok()?.rsplit_once('@')?;
         let folder = folder.to_owned();
         if what == "sync" {
@@ -306,19 +306,19 @@ impl StatusLog {
     }
 
     /// Each node's latest status of a table.
-    pub fn statuses_of(&self, folder: &str) -> impl Iterator<Item = &(i64, TableStatus)> {
+    pub(crate) fn statuses_of(&self, folder: &str) -> impl Iterator<Item = &(i64, TableStatus)> {
         let keys = (folder.to_owned(), i32::MIN)..=(folder.to_owned(), i32::MAX);
         self.statuses.range(keys).map(|(_, status)| status)
     }
 
-    pub fn latest(&self, folder: &str) -> Option<&TableStatus> {
+    pub(crate) fn latest(&self, folder: &str) -> Option<&TableStatus> {
         self.statuses_of(folder)
             .max_by_key(|(offset, _)| *offset)
             .map(|(_, status)| status)
     }
 
     /// The status with which a node goes on: the latest of the table, with that node's owner epochs.
-    pub fn resumed(&self, spec: &TableSpec, node: i32) -> TableStatus {
+    pub(crate) fn resumed(&self, spec: &TableSpec, node: i32) -> TableStatus {
         let own = self
             .statuses_of(&spec.folder)
             .find(|(_, status)| status.node == node);
@@ -334,7 +334,7 @@ impl StatusLog {
     }
 
     /// The statuses of this cluster's other tables for topics of the same name: earlier versions, modes and topics.
-    pub fn relatives(&self, table: &TableStatus) -> impl Iterator<Item = &(i64, TableStatus)> {
+    pub(crate) fn relatives(&self, table: &TableStatus) -> impl Iterator<Item = &(i64, TableStatus)> {
         let (parent, _) = table.folder.rsplit_once('/').unwrap_or_default();
         let (own, prefix) = (table.folder.clone(), format!("{parent}/"));
         let later = self.statuses.range((prefix.clone(), i32::MIN)..);
@@ -344,7 +344,7 @@ impl StatusLog {
     }
 
     /// The last complete table of the same topic, which readers get until `table` has caught up.
-    pub fn predecessor(&self, table: &TableStatus) -> Option<&TableStatus> {
+    pub(crate) fn predecessor(&self, table: &TableStatus) -> Option<&TableStatus> {
         let complete = (self.relatives(table))
             .filter(|(_, other)| other.topic_id == table.topic_id && !other.is_rebuilding);
         complete.max_by_key(|(offset, _)| *offset).map(|(_, other)| other)
@@ -352,7 +352,7 @@ impl StatusLog {
 
     /// The tables of a cluster, by name: those that topics request, and the last of each deleted topic whose name no
     /// other table has taken. A restored cluster has the status topic of its original, whose tables it leaves out.
-    pub fn listed(&self, topics: &Topics, id_of: &dyn Fn(&str) -> Option<String>) -> Vec<TableStatus> {
+    pub(crate) fn listed(&self, topics: &Topics, id_of: &dyn Fn(&str) -> Option<String>) -> Vec<TableStatus> {
         let mut tables: BTreeMap<String, (i64, TableStatus)> = BTreeMap::new();
         for (offset, status) in self.statuses.values() {
             let own = format!("{}/{}/", topics.cluster_id, status.topic);
@@ -379,7 +379,7 @@ impl StatusLog {
     }
 
     /// The keys of all records about the tables of deleted topics with this name.
-    pub fn keys_of(&self, topic: &str, live_id: Option<&str>) -> Vec<String> {
+    pub(crate) fn keys_of(&self, topic: &str, live_id: Option<&str>) -> Vec<String> {
         let own = self
             .statuses
             .iter()
@@ -393,7 +393,7 @@ impl StatusLog {
 }
 
 /// Creates the topic, unless it exists.
-pub async fn create(cluster: &Cluster) -> Result<(), Error> {
+pub(crate) async fn create(cluster: &Cluster) -> Result<(), Error> {
     // An owner epoch must survive a power failure, like the head that is written after it.
     let configs = [
         ("cleanup.policy", "compact"),
@@ -410,7 +410,7 @@ pub async fn create(cluster: &Cluster) -> Result<(), Error> {
 }
 
 /// A consumer at the topic's beginning.
-pub fn consumer(cluster: &Cluster) -> Consumer {
+pub(crate) fn consumer(cluster: &Cluster) -> Consumer {
     let options = ConsumerOptions {
         start: TimeSpec::Earliest,
         max_wait: Duration::from_secs(10),
@@ -421,11 +421,11 @@ pub fn consumer(cluster: &Cluster) -> Consumer {
     consumer
 }
 
-pub fn topic_partition() -> TopicPartition {
+pub(crate) fn topic_partition() -> TopicPartition {
     (TOPIC, 0)
 }
 
-pub fn producer(cluster: &Cluster) -> Producer {
+pub(crate) fn producer(cluster: &Cluster) -> Producer {
     let options = ProducerOptions {
         linger: Duration::ZERO,
         delivery_timeout: Duration::from_secs(30),
@@ -436,7 +436,7 @@ pub fn producer(cluster: &Cluster) -> Producer {
 }
 
 /// Writes a record, and waits until it is committed.
-pub async fn publish(producer: &Producer, key: String, value: Option<String>) -> Result<(), Error> {
+pub(crate) async fn publish(producer: &Producer, key: String, value: Option<String>) -> Result<(), Error> {
     let record = ProducerRecord {
         topic: TOPIC,
         partition: Some(0),
@@ -448,7 +448,7 @@ pub async fn publish(producer: &Producer, key: String, value: Option<String>) ->
 }
 
 /// Looks up an offset in each of a topic's first `partitions` partitions.
-pub async fn offsets(
+pub(crate) async fn offsets(
     cluster: &Cluster,
     topic: &Str,
     partitions: usize,
@@ -463,12 +463,12 @@ pub async fn offsets(
 }
 
 /// The offset of the topic's next record.
-pub async fn end(cluster: &Cluster) -> Result<i64, Error> {
+pub(crate) async fn end(cluster: &Cluster) -> Result<i64, Error> {
     Ok(offsets(cluster, &TOPIC, 1, TimeSpec::Latest).await?.iter().sum())
 }
 
 /// By how many offsets `ends` are ahead. Partitions that `offsets` lacks are at 0.
-pub fn distance(offsets: &[i64], ends: &[i64]) -> i64 {
+pub(crate) fn distance(offsets: &[i64], ends: &[i64]) -> i64 {
     let offsets = offsets.iter().chain(std::iter::repeat(&0));
     ends.iter()
         .zip(offsets)

@@ -27,14 +27,14 @@ pub trait Store: Send + Sync {
 
 /// An object in a [`Folder`]. A store reads only ranges, so each reference has the size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Object {
+pub(crate) struct Object {
     pub name: String,
     pub bytes: u64,
 }
 
 /// A folder of a store.
 #[derive(Clone)]
-pub struct Folder {
+pub(crate) struct Folder {
     pub store: Arc<dyn Store>,
     /// Its name in the store; empty for the whole store.
     pub path: String,
@@ -44,7 +44,7 @@ pub struct Folder {
 
 impl Folder {
     /// A folder in this one.
-    pub fn child(&self, name: &str) -> Folder {
+    pub(crate) fn child(&self, name: &str) -> Folder {
         Folder {
             store: Arc::clone(&self.store),
             path: self.path_of(name),
@@ -52,19 +52,19 @@ impl Folder {
         }
     }
 
-    pub fn path_of(&self, name: &str) -> String {
+    pub(crate) fn path_of(&self, name: &str) -> String {
         match self.path.as_str() {
             "" => name.to_owned(),
             path => format!("{path}/{name}"),
         }
     }
 
-    pub fn url_of(&self, name: &str) -> String {
+    pub(crate) fn url_of(&self, name: &str) -> String {
         format!("{}/{name}", self.url)
     }
 
     /// The opposite of [`Folder::url_of`].
-    pub fn name_of<'a>(&self, url: &'a str) -> Result<&'a str, String> {
+    pub(crate) fn name_of<'a>(&self, url: &'a str) -> Result<&'a str, String> {
         let name = url
             .strip_prefix(&self.url)
             .and_then(|rest| rest.strip_prefix('/'));
@@ -72,7 +72,7 @@ impl Folder {
     }
 
     /// Writes a new object, named `KIND/NUMBER-RANDOM.ENDING`. No other writer chooses the same name.
-    pub fn add(
+    pub(crate) fn add(
         &self,
         kind: &str,
         number: i64,
@@ -86,12 +86,12 @@ impl Folder {
         Ok(Object { name, bytes })
     }
 
-    pub fn read(&self, object: &Object) -> Result<Bytes, String> {
+    pub(crate) fn read(&self, object: &Object) -> Result<Bytes, String> {
         self.store.get(&self.path_of(&object.name), 0..object.bytes)
     }
 
     /// Calls `visit` with the name and number of each object that [`Folder::add`] made, up to the number `last`.
-    pub fn each(
+    pub(crate) fn each(
         &self,
         kind: &str,
         last: i64,
@@ -116,7 +116,7 @@ impl Folder {
 }
 
 /// The number in a file's name; `None` for the files of other programs, such as an external catalog.
-pub fn number_of(name: &str) -> Option<i64> {
+pub(crate) fn number_of(name: &str) -> Option<i64> {
     let (number, random) = name.split_once('.')?.0.split_once('-')?;
     let is_own = number.len() == 10 && random.len() == 16 && u64::from_str_radix(random, 16).is_ok();
     number.parse().ok().filter(|_| is_own)

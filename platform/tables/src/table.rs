@@ -61,7 +61,7 @@ const METADATA_FILES_KEPT: i64 = 30;
 
 /// How a table is written.
 #[derive(Clone)]
-pub struct Options {
+pub(crate) struct Options {
     pub mode: Mode,
     /// Random for each process.
     pub writer: u64,
@@ -83,7 +83,7 @@ const MESSAGE: Reason = Reason::meant("message", "messages of logical decoding h
 /// How far a table has read its topic.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The next offset of each partition.
     pub offsets: Vec<i64>,
     /// The leader epoch of the last batch of each partition; -1 if it is unknown.
@@ -115,7 +115,7 @@ struct PendingChange {
     unchanged: Vec<usize>,
 }
 
-pub struct Table {
+pub(crate) struct Table {
     options: Options,
     pub owner: TableOwner,
     pub rows: IcebergTable,
@@ -153,7 +153,11 @@ pub struct Table {
 
 impl Table {
     /// Opens the table in a folder, or creates it.
-    pub fn open(folder: &Folder, options: Options, env: &mut dyn TableEnv) -> Result<Table, TableError> {
+    pub(crate) fn open(
+        folder: &Folder,
+        options: Options,
+        env: &mut dyn TableEnv,
+    ) -> Result<Table, TableError> {
         let owner = TableOwner::claim(folder, options.writer, options.watch_ms, env)?;
         let mut rows = IcebergTable::new(
             folder.child("rows"),
@@ -240,7 +244,7 @@ impl Table {
 
     /// Checks that the store has all files of the last commit. If one is missing, returns a message that says what to
     /// do.
-    pub fn damage(&self) -> Result<Option<String>, String> {
+    pub(crate) fn damage(&self) -> Result<Option<String>, String> {
         let Some(head) = &self.owner.head else {
             return Ok(None);
         };
@@ -280,7 +284,7 @@ impl Table {
     }
 
     /// Has a new table begin at these offsets.
-    pub fn begin_at(&mut self, offsets: Vec<i64>) {
+    pub(crate) fn begin_at(&mut self, offsets: Vec<i64>) {
         if offsets.iter().all(|offset| *offset == 0) {
             self.next_state.source_check.coverage = Coverage::Unread;
         }
@@ -303,7 +307,11 @@ impl Table {
     }
 
     /// Applies a record. The caller then advances [`Table::progress`].
-    pub fn apply(&mut self, record: &ConsumedRecord, registry: &mut dyn Registry) -> Result<(), String> {
+    pub(crate) fn apply(
+        &mut self,
+        record: &ConsumedRecord,
+        registry: &mut dyn Registry,
+    ) -> Result<(), String> {
         let change = self
             .translator
             .translate(record, &mut self.rows.schema, registry)?;
@@ -407,7 +415,7 @@ impl Table {
     }
 
     /// The first cause stays, unless it is a contradiction, which says less about what has happened.
-    pub fn report(&mut self, inconsistency: Inconsistency) {
+    pub(crate) fn report(&mut self, inconsistency: Inconsistency) {
         let known = &mut self.next_state.inconsistency;
         if matches!(
             known,
@@ -418,7 +426,7 @@ impl Table {
     }
 
     /// Returns to an earlier offset and its leader epoch, as the later records were set aside. Their rows stay.
-    pub fn rewind(&mut self, partition: usize, (offset, epoch): (i64, i32), now_ms: i64) {
+    pub(crate) fn rewind(&mut self, partition: usize, (offset, epoch): (i64, i32), now_ms: i64) {
         let progress = &mut self.progress;
         debug_assert!(offset <= progress.offsets[partition], "a rewind goes back");
         progress.rewound += progress.offsets[partition] - offset;
@@ -427,7 +435,7 @@ impl Table {
     }
 
     /// Goes on with a topic that was restored up to these `ends`. Rows from beyond them stay.
-    pub fn continue_with(&mut self, topic_id: &str, ends: &[i64], now_ms: i64) {
+    pub(crate) fn continue_with(&mut self, topic_id: &str, ends: &[i64], now_ms: i64) {
         for partition in 0..self.progress.offsets.len() {
             let offset = self.progress.offsets[partition].min(ends.get(partition).copied().unwrap_or(0));
             match offset < self.progress.offsets[partition] {
@@ -451,19 +459,19 @@ impl Table {
     }
 
     /// Notes that compaction may have removed records that the table has not read.
-    pub fn pass_compacted(&mut self) {
+    pub(crate) fn pass_compacted(&mut self) {
         self.next_state.may_lack_records = true;
     }
 
     /// Notes that the table has all of its topic.
-    pub fn reach_end(&mut self, now_ms: i64) {
+    pub(crate) fn reach_end(&mut self, now_ms: i64) {
         self.caught_up_ms = now_ms;
         self.key_order.reach_end();
         (self.next_state.may_lack_records, self.has_new_contradiction) = (false, false);
     }
 
     /// Ends the alarms about its present rows, at the user's request with this number.
-    pub fn accept_differences(&mut self, request: i64) -> Result<(), String> {
+    pub(crate) fn accept_differences(&mut self, request: i64) -> Result<(), String> {
         self.end_files()?;
         let state = &mut self.next_state;
         state.source_check.allows_reused_keys |= state.inconsistency == Some(Inconsistency::ReusedKey);
@@ -478,12 +486,12 @@ impl Table {
     }
 
     /// Lets the next commit replace the topic's previous table.
-    pub fn end_rebuild(&mut self) {
+    pub(crate) fn end_rebuild(&mut self) {
         self.next_state.is_rebuilding = false;
     }
 
     /// Whether there is anything to commit.
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.progress != self.committed || self.state.is_rebuilding != self.next_state.is_rebuilding
     }
 
@@ -600,7 +608,7 @@ impl Table {
     }
 
     /// Stores the rows that are in memory, which does not commit them.
-    pub fn end_files(&mut self) -> Result<(), String> {
+    pub(crate) fn end_files(&mut self) -> Result<(), String> {
         self.apply_pending()?;
         self.end_file(false)?;
         self.check_time_units()?;
@@ -619,7 +627,7 @@ impl Table {
     }
 
     /// About how much memory [`Table::end_files`] would free.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let writers = self.rows.writer.iter().chain(&self.rejects.writer);
         writers.map(|writer| writer.memory()).sum::<usize>()
             + self.pending_size.0
@@ -627,12 +635,12 @@ impl Table {
     }
 
     /// Commits all records that were applied, with [`Table::progress`].
-    pub fn commit(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
+    pub(crate) fn commit(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
         self.commit_and_expire(self.options.retention_ms, env)
     }
 
     /// Commits, and expires every snapshot but the current one. The next sweep deletes their files, and all older metadata.
-    pub fn expire_all(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
+    pub(crate) fn expire_all(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
         self.swept = None;
         let found = self.index.locate(&self.key_order.sampled_ids())?;
         let with_rows = BTreeSet::from_iter(found.into_values().flat_map(BTreeMap::into_values));
@@ -713,23 +721,23 @@ impl Table {
 
     /// Whether deleted rows have to leave the files, to be gone `lag_ms` after their deletion. The second half of that
     /// time is for the commit before, and for the work itself.
-    pub fn is_purge_due(&self, now_ms: i64, lag_ms: i64) -> bool {
+    pub(crate) fn is_purge_due(&self, now_ms: i64, lag_ms: i64) -> bool {
         let since_ms = self.state.deleted_since_ms;
         self.purge.is_none() && since_ms > 0 && now_ms - since_ms >= lag_ms.min(PURGE_LAG_MS_MAX) / 2
     }
 
     /// Has the next merges rewrite every file with deleted rows. All records must be committed.
-    pub fn begin_purge(&mut self, now_ms: i64) {
+    pub(crate) fn begin_purge(&mut self, now_ms: i64) {
         let files = BTreeSet::from_iter(self.index.files_with_deletes().cloned());
         self.purge = (!files.is_empty()).then_some((files, now_ms));
     }
 
-    pub fn is_purging(&self) -> bool {
+    pub(crate) fn is_purging(&self) -> bool {
         self.purge.is_some()
     }
 
     /// Merges files, if that is due, and returns whether it has. All records must be committed.
-    pub fn merge(&mut self, env: &mut dyn TableEnv) -> Result<bool, String> {
+    pub(crate) fn merge(&mut self, env: &mut dyn TableEnv) -> Result<bool, String> {
         assert!(
             self.pending.is_empty() && self.index.change_count() == 0,
             "a merge would bring back the rows that uncommitted changes replace"
@@ -810,7 +818,7 @@ impl Table {
 
     /// Whether a table without new records should [expire snapshots](Table::expire). Their files would stay until the
     /// next sweep anyway, so it commits at the pace of sweeps, and not once for each snapshot.
-    pub fn is_expiry_due(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_expiry_due(&self, now_ms: i64) -> bool {
         let retention_ms = self.options.retention_ms;
         let has_expired = |table: &IcebergTable| table.metadata.has_expired(now_ms, retention_ms);
         now_ms - self.rows.metadata.last_updated_ms >= retention_ms / SWEEPS_IN_RETENTION
@@ -818,13 +826,13 @@ impl Table {
     }
 
     /// Commits without records. The next sweep deletes the files of the snapshots that this has expired.
-    pub fn expire(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
+    pub(crate) fn expire(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
         self.swept = None;
         self.commit(env)
     }
 
     /// Deletes the files of expired snapshots and failed commits, if that is due.
-    pub fn sweep(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
+    pub(crate) fn sweep(&mut self, env: &mut dyn TableEnv) -> Result<(), String> {
         let Some(head) = self.owner.head.clone() else {
             return Ok(());
         };

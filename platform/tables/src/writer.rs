@@ -61,7 +61,7 @@ const UNCOMMITTED_FILES_MAX: usize = 16;
 const OWNER_EPOCHS_MAX: usize = 4;
 
 /// Writes a table until `ended` closes.
-pub fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended: watch::Receiver<()>) {
+pub(crate) fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended: watch::Receiver<()>) {
     // Clients start tasks, also outside their futures.
     let _entered = runtime.enter();
     let blocking = BlockingRuntime {

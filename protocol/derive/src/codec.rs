@@ -6,7 +6,7 @@ use quote::{format_ident, quote};
 use crate::declaration::{Declaration, Field, Type, Versions};
 
 /// The body of `Struct::decode`: a variable for each field, in wire order, then the tagged section.
-pub fn decode(declaration: &Declaration) -> TokenStream {
+pub(crate) fn decode(declaration: &Declaration) -> TokenStream {
     let reads = declaration.fields.iter().map(|field| {
         let variable = variable(field);
         let (read, default) = (read_field(field, false), default_value(field));
@@ -57,7 +57,7 @@ fn variable(field: &Field) -> Ident {
 }
 
 /// Body of `Struct::encode`, in the same order.
-pub fn encode(declaration: &Declaration) -> TokenStream {
+pub(crate) fn encode(declaration: &Declaration) -> TokenStream {
     let writes = declaration.fields.iter().map(|field| {
         let plain = match field.condition_plain() {
             Some(never) if never.to_string() == "false" => None,
@@ -116,7 +116,7 @@ pub fn encode(declaration: &Declaration) -> TokenStream {
 }
 
 /// The body of `Struct::errors`; empty if no field can hold an error.
-pub fn errors(declaration: &Declaration) -> TokenStream {
+pub(crate) fn errors(declaration: &Declaration) -> TokenStream {
     let visits = declaration.fields.iter().filter_map(|field| {
         let (ident, visit) = (&field.ident, visit_errors(&field.ty)?);
         Some(if field.optional {
@@ -142,7 +142,7 @@ fn visit_errors(ty: &Type) -> Option<TokenStream> {
 }
 
 /// `Struct::throttle_time_ms`, if there is such a field.
-pub fn throttle_time(declaration: &Declaration) -> Option<TokenStream> {
+pub(crate) fn throttle_time(declaration: &Declaration) -> Option<TokenStream> {
     let field = declaration
         .fields
         .iter()
@@ -156,7 +156,7 @@ pub fn throttle_time(declaration: &Declaration) -> Option<TokenStream> {
 }
 
 /// Body of `Default::default`.
-pub fn default(declaration: &Declaration) -> TokenStream {
+pub(crate) fn default(declaration: &Declaration) -> TokenStream {
     let fields = declaration.fields.iter().map(|field| {
         let (ident, value) = (&field.ident, default_value(field));
         quote!(#ident: #value)

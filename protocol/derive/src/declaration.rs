@@ -8,14 +8,14 @@ use syn::{
 };
 
 /// A struct of fields.
-pub struct Declaration {
+pub(crate) struct Declaration {
     pub name: Ident,
     pub doc: String,
     pub fields: Vec<Field>,
 }
 
 /// The attributes that only whole messages have.
-pub struct MessageAttributes {
+pub(crate) struct MessageAttributes {
     pub kind: Ident,
     pub key: Option<i16>,
     pub versions: Versions,
@@ -25,7 +25,7 @@ pub struct MessageAttributes {
 /// Kafka counts its tags from 0.
 const OWN_TAGS: u32 = 20_000;
 
-pub struct Field {
+pub(crate) struct Field {
     pub ident: Ident,
     /// The name in Kafka.
     pub name: String,
@@ -43,7 +43,7 @@ pub struct Field {
     pub own: bool,
 }
 
-pub enum Type {
+pub(crate) enum Type {
     Primitive(&'static str),
     ErrorCode,
     String,
@@ -55,17 +55,17 @@ pub enum Type {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub struct Versions {
+pub(crate) struct Versions {
     pub min: i16,
     pub max: i16,
 }
 
 impl Versions {
-    pub const ALL: Versions = Versions {
+    pub(crate) const ALL: Versions = Versions {
         min: 0,
         max: i16::MAX,
     };
-    pub const NONE: Versions = Versions { min: 0, max: -1 };
+    pub(crate) const NONE: Versions = Versions { min: 0, max: -1 };
 
     fn parse(text: &LitStr) -> Result<Versions> {
         let parse = |s: &str| {
@@ -92,13 +92,13 @@ impl Versions {
         })
     }
 
-    pub fn tokens(self) -> TokenStream {
+    pub(crate) fn tokens(self) -> TokenStream {
         let Versions { min, max } = self;
         quote!(::klamm_protocol::Versions { min: #min, max: #max })
     }
 
     /// A condition on `version`; `None` when it always holds.
-    pub fn condition(self) -> Option<TokenStream> {
+    pub(crate) fn condition(self) -> Option<TokenStream> {
         let Versions { min, max } = self;
         match (min, max) {
             (0, i16::MAX) => None,
@@ -111,7 +111,7 @@ impl Versions {
 }
 
 impl Declaration {
-    pub fn of_struct(input: &DeriveInput) -> Result<Declaration> {
+    pub(crate) fn of_struct(input: &DeriveInput) -> Result<Declaration> {
         let Data::Struct(data) = &input.data else {
             return Err(Error::new_spanned(
                 input,
@@ -130,7 +130,7 @@ impl Declaration {
         })
     }
 
-    pub fn of_message(input: &DeriveInput) -> Result<(Declaration, MessageAttributes)> {
+    pub(crate) fn of_message(input: &DeriveInput) -> Result<(Declaration, MessageAttributes)> {
         let declaration = Declaration::of_struct(input)?;
         let mut head = MessageAttributes {
             kind: Ident::new("Data", Span::call_site()),
@@ -172,7 +172,7 @@ impl Declaration {
     }
 
     /// Fields that are tagged in some version, by tag.
-    pub fn tagged_fields(&self) -> Vec<&Field> {
+    pub(crate) fn tagged_fields(&self) -> Vec<&Field> {
         let mut tagged: Vec<&Field> = self.fields.iter().filter(|f| f.tag.is_some()).collect();
         tagged.sort_by_key(|f| f.tag);
         tagged
@@ -240,12 +240,12 @@ impl Field {
         })
     }
 
-    pub fn defaults_to_null(&self) -> bool {
+    pub(crate) fn defaults_to_null(&self) -> bool {
         self.default.as_ref().is_some_and(|d| d.value() == "null")
     }
 
     /// The versions in which the field is in the ordinary section.
-    pub fn condition_plain(&self) -> Option<TokenStream> {
+    pub(crate) fn condition_plain(&self) -> Option<TokenStream> {
         let present = self.versions.condition();
         match self.tagged.condition() {
             // Tagged in all versions, so never in the ordinary section.

@@ -6,7 +6,7 @@ use quote::{format_ident, quote};
 use crate::declaration::{Declaration, Field, MessageAttributes, Type};
 
 /// The struct's `StructSchema`, without extensions of Klamm.
-pub fn structure(declaration: &Declaration) -> TokenStream {
+pub(crate) fn structure(declaration: &Declaration) -> TokenStream {
     let (name, doc) = (declaration.name.to_string(), &declaration.doc);
     let fields = declaration.fields.iter().filter(|f| !f.own).map(field);
     quote! {
@@ -15,7 +15,7 @@ pub fn structure(declaration: &Declaration) -> TokenStream {
 }
 
 /// `impl Message` on top of `impl Struct`.
-pub fn message(declaration: &Declaration, head: &MessageAttributes) -> TokenStream {
+pub(crate) fn message(declaration: &Declaration, head: &MessageAttributes) -> TokenStream {
     let name = &declaration.name;
     let text = name.to_string();
     let kind = &head.kind;

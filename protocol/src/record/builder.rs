@@ -143,7 +143,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// If the offset delta does not increase.
-    pub fn append_at(
+    pub(crate) fn append_at(
         &mut self,
         offset_delta: i32,
         timestamp_ms: i64,

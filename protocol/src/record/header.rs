@@ -66,7 +66,7 @@ impl Attributes {
     const DELETE_HORIZON: i16 = 0x40;
 
     /// The codec's id, even if it is unknown.
-    pub fn codec_id(self) -> u8 {
+    pub(crate) fn codec_id(self) -> u8 {
         (self.0 & Self::CODEC) as u8
     }
 
@@ -91,7 +91,7 @@ impl Attributes {
     }
 
     /// Whether the base timestamp is the time after which tombstones and markers may be removed (KIP-534).
-    pub fn has_delete_horizon(self) -> bool {
+    pub(crate) fn has_delete_horizon(self) -> bool {
         self.0 & Self::DELETE_HORIZON != 0
     }
 

@@ -30,7 +30,7 @@ fn decode_bound(codec: &Codec, input: usize) -> usize {
 }
 
 /// A message: the first two bytes choose its type, the third its version, the rest is the message.
-pub fn message_of(codecs: &[Codec], input: &[u8]) {
+pub(crate) fn message_of(codecs: &[Codec], input: &[u8]) {
     if let [high, low, version, bytes @ ..] = input {
         let codec = &codecs[usize::from(u16::from_be_bytes([*high, *low])) % codecs.len()];
         let versions = codec.schema.versions;
@@ -40,7 +40,7 @@ pub fn message_of(codecs: &[Codec], input: &[u8]) {
 }
 
 /// A message with this type and version. Decoded values have only one encoding.
-pub fn message(codec: &Codec, version: i16, input: &[u8]) {
+pub(crate) fn message(codec: &Codec, version: i16, input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let (decoded, peak) = measured(|| (codec.decode)(bytes.clone(), version));
     assert!(
@@ -62,7 +62,7 @@ const HEADER_BYTES: usize = 64;
 
 /// A frame without its length. Its key and version determine how to read the rest: as header and body of a request,
 /// and as header and body of a response to such a request, with both fields as the correlation id.
-pub fn frame_of(codecs: &[Codec], input: &[u8]) {
+pub(crate) fn frame_of(codecs: &[Codec], input: &[u8]) {
     let frame = Bytes::copy_from_slice(input);
     let mut request = Decoder::new(frame.clone());
     let (header, peak) = measured(|| RequestHeader::decode(&mut request));
@@ -122,7 +122,7 @@ fn within_bound<T>(input: &[u8], work: impl FnOnce() -> T) -> T {
 /// Record batches, as in a Produce request or a segment. Random input never has a valid CRC, so the first byte tells
 /// what to correct: bit 0 for length and CRC of the first batch; bits 1 to 3 for the codec that compresses its body
 /// first.
-pub fn record_batches(input: &[u8]) {
+pub(crate) fn record_batches(input: &[u8]) {
     let Some((conversion, bytes)) = input.split_first() else {
         return;
     };
@@ -208,7 +208,7 @@ fn repaired_batch(bytes: &[u8], codec: u8) -> Bytes {
 
 /// A message set of format 0 or 1. The first byte tells what to correct: bit 0 for the CRCs; bits 1 and 2 for the
 /// codec of a wrapper around everything; bit 3 for the wrapper's format; bit 4 for a second wrapper around that.
-pub fn message_set(input: &[u8]) {
+pub(crate) fn message_set(input: &[u8]) {
     let Some((conversion, bytes)) = input.split_first() else {
         return;
     };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use klamm_protocol::{DecodeError, Decoder, Encoder, Message, Schema, for_each_message, for_each_stored};
 
 /// A message type.
-pub struct Codec {
+pub(crate) struct Codec {
     pub schema: &'static Schema,
     /// Decodes bytes and encodes the result; returns the new bytes, and how many were left over.
     pub round_trip: fn(Bytes, i16) -> Result<(Bytes, usize), DecodeError>,
@@ -24,13 +24,13 @@ impl Codec {
         }
     }
 
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         self.schema.body.name
     }
 }
 
 /// Every request, response and stored schema.
-pub fn all() -> Vec<Codec> {
+pub(crate) fn all() -> Vec<Codec> {
     let mut codecs = Vec::new();
     macro_rules! push {
         ($message:ty) => {
@@ -43,7 +43,7 @@ pub fn all() -> Vec<Codec> {
 }
 
 /// The messages between the nodes of a cluster, which Kafka does not have.
-pub fn between_nodes() -> Vec<Codec> {
+pub(crate) fn between_nodes() -> Vec<Codec> {
     use klamm_protocol::messages::nodes::*;
     vec![
         Codec::of::<QuorumMessagesRequest>(),

@@ -8,12 +8,12 @@ use klamm_protocol::{DecodeError, Decoder, Encoder, Field, Schema, Str, StructSc
 use serde_json::{Map, Value};
 
 /// Decodes a message; later bytes stay in the input.
-pub fn read(schema: &Schema, version: i16, input: &mut Decoder) -> Result<Value, DecodeError> {
+pub(crate) fn read(schema: &Schema, version: i16, input: &mut Decoder) -> Result<Value, DecodeError> {
     read_struct(schema.body, version, schema.flexible.contains(version), input)
 }
 
 /// Encodes a message.
-pub fn write(schema: &Schema, version: i16, value: &Value) -> Bytes {
+pub(crate) fn write(schema: &Schema, version: i16, value: &Value) -> Bytes {
     let mut out = Encoder::new();
     write_struct(
         schema.body,
@@ -200,14 +200,14 @@ fn write_value(ty: &Type, version: i16, flexible: bool, value: &Value, out: &mut
 }
 
 /// Random numbers from a seed (splitmix64).
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         klamm_protocol::split_mix(&mut self.0)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
@@ -226,7 +226,7 @@ impl Random {
 }
 
 /// A random message in Kafka's form. Sometimes without tagged fields.
-pub fn random(schema: &Schema, version: i16, random: &mut Random) -> Value {
+pub(crate) fn random(schema: &Schema, version: i16, random: &mut Random) -> Value {
     random_struct(schema.body, version, random)
 }
 
@@ -295,17 +295,17 @@ fn index(number: u64) -> usize {
     usize::try_from(number).expect("an index is small")
 }
 
-pub fn json_name(field: &Field) -> String {
+pub(crate) fn json_name(field: &Field) -> String {
     let mut letters = field.name.chars();
     let first = letters.next().expect("a name has letters").to_ascii_lowercase();
     format!("{first}{}", letters.as_str())
 }
 
-pub fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-pub fn from_hex(text: &str) -> Bytes {
+pub(crate) fn from_hex(text: &str) -> Bytes {
     let digit = |c: u8| char::from(c).to_digit(16).expect("a hexadecimal digit");
     let byte = |pair: &[u8]| u8::try_from(digit(pair[0]) << 4 | digit(pair[1])).expect("two digits");
     text.as_bytes().chunks(2).map(byte).collect::<Vec<u8>>().into()

@@ -60,7 +60,7 @@ fn no_part_of_a_message_is_a_message() {
 }
 
 /// Calls `visit` for every vector.
-pub fn for_each_vector(mut visit: impl FnMut(&str, i16, bytes::Bytes)) {
+pub(crate) fn for_each_vector(mut visit: impl FnMut(&str, i16, bytes::Bytes)) {
     for kind in ["requests", "responses", "stored"] {
         let path = path(kind);
         let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
@@ -82,7 +82,7 @@ pub fn for_each_vector(mut visit: impl FnMut(&str, i16, bytes::Bytes)) {
 }
 
 /// Fails if the file differs from this text; with `KLAMM_UPDATE`, writes it.
-pub fn compare_or_update(kind: &str, text: &str) {
+pub(crate) fn compare_or_update(kind: &str, text: &str) {
     let path = path(kind);
     if std::env::var_os("KLAMM_UPDATE").is_some() {
         std::fs::write(&path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));

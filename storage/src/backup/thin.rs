@@ -52,7 +52,7 @@ pub(super) struct BackupThinner {
 impl BackupThinner {
     /// `names` are one cluster's backups, from one that stays to the newest committed one. A slot that was the same at
     /// `done_ms` is left alone.
-    pub fn new(names: &[BackupName], done_ms: i64, now_ms: i64) -> BackupThinner {
+    pub(crate) fn new(names: &[BackupName], done_ms: i64, now_ms: i64) -> BackupThinner {
         let (mut steps, mut at) = (VecDeque::new(), 1);
         let later = names.get(1..).unwrap_or_default();
         for some in later.chunk_by(|one, other| slot(one.cut_ms, now_ms) == slot(other.cut_ms, now_ms)) {
@@ -72,11 +72,11 @@ impl BackupThinner {
         }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.steps.is_empty()
     }
 
-    pub fn step(&mut self, bucket: &dyn Bucket, cluster_id: &str) -> Result<(), TierError> {
+    pub(crate) fn step(&mut self, bucket: &dyn Bucket, cluster_id: &str) -> Result<(), TierError> {
         match self.steps.pop_front() {
             None => {}
             Some(ThinStep::Begin(next)) => {

@@ -58,7 +58,7 @@ pub(crate) struct OffsetMap {
 }
 
 impl OffsetMap {
-    pub fn new(first_dirty: i64, memory_bytes: usize) -> OffsetMap {
+    pub(crate) fn new(first_dirty: i64, memory_bytes: usize) -> OffsetMap {
         OffsetMap {
             offsets: BTreeMap::new(),
             end: first_dirty,
@@ -67,12 +67,12 @@ impl OffsetMap {
         }
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.used_bytes > self.memory_bytes
     }
 
     /// Adds the keys of the next batch. `load` is called if they count.
-    pub fn add<E>(
+    pub(crate) fn add<E>(
         &mut self,
         header: &BatchHeader,
         aborted: &AbortedByMarker,
@@ -154,7 +154,11 @@ pub(crate) struct CompactionFilter {
 
 impl CompactionFilter {
     /// The log has to be able to restore `producers` from the batches that stay.
-    pub fn new(newest: OffsetMap, producers: ProducerMap, expiry: TombstoneExpiry) -> CompactionFilter {
+    pub(crate) fn new(
+        newest: OffsetMap,
+        producers: ProducerMap,
+        expiry: TombstoneExpiry,
+    ) -> CompactionFilter {
         CompactionFilter {
             newest,
             aborted: AbortedByMarker::new(),
@@ -169,7 +173,7 @@ impl CompactionFilter {
     }
 
     /// Decides on the next batch. `load` is called if its records matter.
-    pub fn decide<E>(
+    pub(crate) fn decide<E>(
         &mut self,
         header: &BatchHeader,
         load: impl FnOnce() -> Result<Batch, E>,

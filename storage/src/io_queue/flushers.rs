@@ -48,7 +48,7 @@ struct PoolState {
 
 impl FlusherPool {
     /// Creates a pool without threads.
-    pub fn new(thread_name: String, run: Box<JobRunner>) -> Arc<FlusherPool> {
+    pub(crate) fn new(thread_name: String, run: Box<JobRunner>) -> Arc<FlusherPool> {
         Arc::new(FlusherPool {
             thread_name,
             run,
@@ -59,12 +59,12 @@ impl FlusherPool {
     }
 
     /// Starts the flushers that always run.
-    pub fn start(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
         (0..FLUSHERS_MIN).try_for_each(|_| self.add_flusher(&mut self.state()))
     }
 
     /// Queues a job behind the earlier jobs of its log. It may not begin before [`FlusherPool::wake_flushers`].
-    pub fn enqueue(&self, job: IoJob) {
+    pub(crate) fn enqueue(&self, job: IoJob) {
         let key = job.key;
         let mut state = self.state();
         assert!(state.flushers > 0, "a writer alone takes only appends");
@@ -78,14 +78,14 @@ impl FlusherPool {
     }
 
     /// Wakes a flusher for each log that has become ready.
-    pub fn wake_flushers(&self) {
+    pub(crate) fn wake_flushers(&self) {
         for _ in 0..self.wakeups_due.swap(0, Ordering::Acquire).min(FLUSHERS_MAX) {
             self.wake.notify_one();
         }
     }
 
     /// Has each flusher call a function, the next time that it has no job.
-    pub fn run_when_idle(&self, idle_task: fn()) {
+    pub(crate) fn run_when_idle(&self, idle_task: fn()) {
         let mut state = self.state();
         state.idle_task = Some(idle_task);
         state.idle_task_generation += 1;
@@ -93,7 +93,7 @@ impl FlusherPool {
     }
 
     /// Returns the threads, which end once the queued jobs are done.
-    pub fn close(&self) -> Vec<JoinHandle<()>> {
+    pub(crate) fn close(&self) -> Vec<JoinHandle<()>> {
         let mut state = self.state();
         state.is_closed = true;
         self.wake.notify_all();

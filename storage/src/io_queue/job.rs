@@ -20,7 +20,7 @@ pub(super) const FLUSHERS_MIN: usize = 8;
 
 /// Most flushers of an I/O queue. Concurrent syncs of many files each take little longer than a single sync:
 /// `klamm-benches syncs` measures it.
-pub const FLUSHERS_MAX: usize = 64;
+pub(crate) const FLUSHERS_MAX: usize = 64;
 
 /// Threads of an idle I/O queue: a writer and the flushers.
 pub const THREADS: usize = 1 + FLUSHERS_MIN;

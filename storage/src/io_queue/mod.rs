@@ -12,18 +12,17 @@ mod maintenance;
 mod probation;
 mod threads;
 
-pub(crate) use append::AppendJob;
-pub use job::{FLUSHERS_MAX, IoCompletion, IoJob, IoJobError, THREADS, flusher_of};
-pub(crate) use job::{FailedJobKind, IoOutcome, IoWork};
-pub(crate) use maintenance::{
-    DeleteJob, FlushJob, RemoveJob, StoreLossJob, TruncateJob, TruncationResult, link_or_copy, remove_bound,
-};
-pub use threads::{IoQueue, IoStats};
-
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub(crate) use append::AppendJob;
+pub(crate) use job::{FailedJobKind, IoOutcome, IoWork};
+pub use job::{IoCompletion, IoJob, IoJobError, THREADS, flusher_of};
+pub(crate) use maintenance::{
+    DeleteJob, FlushJob, RemoveJob, StoreLossJob, TruncateJob, TruncationResult, link_or_copy, remove_bound,
+};
 use smallvec::SmallVec;
+pub use threads::{IoQueue, IoStats};
 
 use self::job::SaveJob;
 use crate::sys::{self, Fs};

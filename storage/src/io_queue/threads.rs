@@ -35,10 +35,10 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const SPARE_JOBS_MAX: usize = 16;
 
 /// Receives the results, in order for each log. Called on the I/O queue's threads, or on a thread that writes inline.
-pub type CompletionCallback = dyn Fn(Vec<IoCompletion>) + Send + Sync;
+pub(crate) type CompletionCallback = dyn Fn(Vec<IoCompletion>) + Send + Sync;
 
 /// Called on the writer's thread when an inline write stalls, and on the thread of any round that lasts long. It must not use the I/O queue.
-pub type StallCallback = dyn Fn() + Send + Sync;
+pub(crate) type StallCallback = dyn Fn() + Send + Sync;
 
 /// Counters for one kind of work since the I/O queue started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -242,15 +242,9 @@ impl IoQueue {
         self.submit_from(&mut jobs, false);
     }
 
-    /// Like [`IoQueue::submit`], for a caller that can write inline, on its own thread. Returns `true` if the writer was
-    /// left asleep: then call [`IoQueue::write_as_stand_in`] soon.
-    pub fn submit_for_stand_in(&self, mut jobs: Vec<IoJob>) -> bool {
-        self.submit_from(&mut jobs, true)
-    }
-
-    /// Like [`IoQueue::submit`], or with `is_offered` like [`IoQueue::submit_for_stand_in`], for a caller that reuses its
-    /// list.
-    pub fn submit_from(&self, jobs: &mut Vec<IoJob>, is_offered: bool) -> bool {
+    /// Like [`IoQueue::submit`], for a caller that reuses its list. With `is_offered`, the caller can write inline, on its own
+    /// thread. It returns `true` if the writer was left asleep: then call [`IoQueue::write_as_stand_in`] soon.
+    pub(crate) fn submit_from(&self, jobs: &mut Vec<IoJob>, is_offered: bool) -> bool {
         let is_left = self.enqueue(jobs, is_offered);
         self.wake_threads();
         is_left
@@ -292,7 +286,7 @@ impl IoQueue {
         self.flushers.wake_flushers();
     }
 
-    /// Writes the jobs that [`IoQueue::submit_for_stand_in`] has queued, and reports their results, on the
+    /// Writes the jobs that [`IoQueue::submit_from`] has queued, and reports their results, on the
     /// calling thread. Returns whether it wrote any.
     pub fn write_as_stand_in(&self) -> bool {
         let queue = &self.shared.appends;

@@ -51,8 +51,7 @@ impl Running {
     /// Appends a batch. Returns whether the I/O queue has left it for an inline write.
     fn offer(&mut self, value: &[u8]) -> bool {
         self.bench.append(vec![batch(value, 1000)]);
-        self.io_queue
-            .submit_for_stand_in(std::mem::take(&mut self.bench.jobs))
+        self.io_queue.submit_from(&mut self.bench.jobs, true)
     }
 
     /// Waits until all batches are written. Their reports have to come in order.

@@ -95,12 +95,6 @@ impl Log {
         self.delete_expired(high_watermark.min(self.written_end), jobs)
     }
 
-    /// The largest timestamp of all segments, as retention counts it; `None` if the log is empty.
-    pub fn largest_timestamp_ms(&self) -> Option<i64> {
-        let filled = self.segments.values().filter(|state| state.layout.size > 0);
-        filled.map(|state| state.largest_timestamp_ms()).max()
-    }
-
     /// Moves the log start up to `offset` (DeleteRecords): records below it can no longer be read, and segments that
     /// are wholly below are removed. The caller makes sure that `offset` is not above the high watermark. Returns the
     /// log start.

@@ -600,7 +600,7 @@ impl Log {
 
     /// Takes the log offline, for example after another log's job hit a disk error.
     #[cold]
-    pub fn set_offline(&mut self, reason: &str) {
+    pub(crate) fn set_offline(&mut self, reason: &str) {
         if !matches!(
             self.phase,
             LogPhase::Offline(_) | LogPhase::Closed | LogPhase::Deleted
@@ -628,7 +628,8 @@ impl Log {
     }
 
     /// How many segments there are.
-    pub fn segment_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn segment_count(&self) -> usize {
         self.segments.len()
     }
 

@@ -1,9 +1,8 @@
 //! Reading: from the tail at once, or from segments with a job for a thread that may block.
 
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use klamm_protocol::Records;
 use klamm_protocol::record::Batch;
@@ -79,12 +78,6 @@ impl Log {
             (max_bytes, at_least_one),
             is_checked,
         )))
-    }
-
-    /// Drops the batches below `offset` from the tail. The caller passes the high watermark, as the in-sync replicas have
-    /// those batches. Does nothing for a while after any read has missed the tail, even a follower's read.
-    pub fn release_replicated(&self, offset: i64) {
-        self.tail.forget_unless_read(offset);
     }
 
     /// Drops the batches from the tail that readers are unlikely to need, once they can read `new_bytes` more, up to `offset`.
@@ -172,7 +165,8 @@ impl Log {
     ///
     /// # Errors
     /// [`ReadError::Offline`].
-    pub fn find_by_timestamp(&self, ms: i64, bound: i64) -> Result<LookupJob, ReadError> {
+    #[cfg(test)]
+    pub(crate) fn find_by_timestamp(&self, ms: i64, bound: i64) -> Result<LookupJob, ReadError> {
         self.find(TimestampLookup::AtOrAfter(ms), bound)
     }
 

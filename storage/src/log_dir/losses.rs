@@ -20,7 +20,7 @@ use crate::sys::Fs;
 /// The folder's name.
 pub const LOSSES_DIR: &str = "klamm-lost";
 /// How long a loss is kept: a week.
-pub const KEPT_MS: i64 = 7 * 24 * 3_600_000;
+pub(crate) const KEPT_MS: i64 = 7 * 24 * 3_600_000;
 /// A log's name is cut to this many bytes, so that the rest fits into a file's name.
 const LOG_NAME_BYTES_MAX: usize = 180;
 /// The last part of a spare folder's name.
@@ -45,7 +45,7 @@ pub(crate) struct AsideFolder {
 
 impl AsideFolder {
     /// As [`LossNote::create`].
-    pub fn create(&self, fs: &dyn Fs, log: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn create(&self, fs: &dyn Fs, log: &Path) -> io::Result<PathBuf> {
         match self.reason {
             AsideReason::Drill => self.note.create_as(fs, log, SPARE),
             AsideReason::Divergence | AsideReason::Takeover => self.note.create(fs, log),

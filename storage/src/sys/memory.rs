@@ -907,16 +907,16 @@ impl File for MemoryFile {
 
 /// SplitMix64: small, seeded, good enough to choose what a power cut leaves.
 #[derive(Clone, Debug)]
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
     /// The next 64 bits.
-    pub fn draw(&mut self) -> u64 {
+    pub(crate) fn draw(&mut self) -> u64 {
         klamm_protocol::split_mix(&mut self.0)
     }
 
     /// A number in `[0, bound)`; 0 when `bound` is 0.
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         let bound = (bound as u64).max(1);
         usize::try_from(self.draw() % bound).expect("below a usize")
     }

@@ -10,16 +10,15 @@ mod real;
 
 pub mod memory;
 
-pub use mount_identity::MountIdentity;
-pub(crate) use real::COPY_MAX;
-pub use real::{MappedFile, RealFs};
-
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use mount_identity::MountIdentity;
+pub(crate) use real::COPY_MAX;
+pub use real::{MappedFile, RealFs};
 
 /// How [`Fs::open`] treats an existing or missing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -269,7 +268,7 @@ struct PathError {
 }
 
 /// The same error, with the name of its file. [`shortage`] still recognises it.
-pub fn in_file(error: io::Error, path: PathBuf) -> io::Error {
+pub(crate) fn in_file(error: io::Error, path: PathBuf) -> io::Error {
     io::Error::new(error.kind(), PathError { path, error })
 }
 
@@ -283,7 +282,7 @@ fn sync_error(error: &io::Error) -> io::Error {
 ///
 /// # Errors
 /// `UnexpectedEof` when the file ends before.
-pub fn read_exact_at(file: &dyn File, position: u64, into: &mut [u8]) -> io::Result<()> {
+pub(crate) fn read_exact_at(file: &dyn File, position: u64, into: &mut [u8]) -> io::Result<()> {
     if file.read_at(position, into)? == into.len() {
         return Ok(());
     }

@@ -55,12 +55,12 @@ impl fmt::Display for ObjectName {
 
 impl ObjectName {
     /// The [`TierPointer::generation`] that an object was written for, if it replaces others; else 0.
-    pub fn generation(&self) -> i32 {
+    pub(crate) fn generation(&self) -> i32 {
         self.leader_epoch.min(0).saturating_neg()
     }
 
     /// A directory's file that was not finished has the name of its object, and an ending.
-    pub fn parse(name: &str) -> Option<ObjectName> {
+    pub(crate) fn parse(name: &str) -> Option<ObjectName> {
         let mut parts = name.strip_suffix(".tmp").unwrap_or(name).splitn(4, '-');
         Some(ObjectName {
             start: parts.next()?.parse().ok()?,
@@ -81,7 +81,7 @@ pub(super) struct ObjectRange {
 }
 
 impl ObjectRange {
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.put_i64(self.object.start);
         out.put_i64(self.object.end);
         out.put_i32(self.object.leader_epoch);

@@ -49,7 +49,7 @@ pub(super) struct PendingBlocks {
 }
 
 impl PendingBlocks {
-    pub fn new(start: i64, bytes_before: u64, block_bytes: u64) -> PendingBlocks {
+    pub(crate) fn new(start: i64, bytes_before: u64, block_bytes: u64) -> PendingBlocks {
         PendingBlocks {
             blocks: Vec::new(),
             batches: Vec::new(),
@@ -61,16 +61,16 @@ impl PendingBlocks {
         }
     }
 
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.bytes.1 - self.bytes.0
     }
 
-    pub fn batches(&self) -> &[PendingBatch] {
+    pub(crate) fn batches(&self) -> &[PendingBatch] {
         &self.batches
     }
 
     /// Retention takes `written_ms` if the batch has no timestamp.
-    pub fn push(&mut self, batch: &Batch, written_ms: i64) {
+    pub(crate) fn push(&mut self, batch: &Batch, written_ms: i64) {
         let header = batch.header();
         let entry = IndexEntry {
             level: 0,
@@ -106,7 +106,7 @@ impl PendingBlocks {
     }
 
     /// If compaction has left nothing just before `end`, adds an empty batch there. It takes readers across the gap.
-    pub fn reach(&mut self, end: i64, leader_epoch: i32, written_ms: i64) {
+    pub(crate) fn reach(&mut self, end: i64, leader_epoch: i32, written_ms: i64) {
         if self.end < end {
             let mut empty = BatchBuilder::new(Compression::None);
             empty.at(end - 1, leader_epoch).last_offset_delta(0);
@@ -123,7 +123,7 @@ pub(super) struct ObjectBuilder {
 
 impl ObjectBuilder {
     /// An object that begins with these blocks. Their entries are added to `root`.
-    pub fn new(
+    pub(crate) fn new(
         name: ObjectName,
         pending_blocks: PendingBlocks,
         aborted: &[EndedTransaction],
@@ -170,7 +170,7 @@ impl ObjectBuilder {
     }
 
     /// Replaces the oldest entries of each level by pages, until the root is small.
-    pub fn add_pages(&mut self, root: &mut Vec<IndexEntry>) {
+    pub(crate) fn add_pages(&mut self, root: &mut Vec<IndexEntry>) {
         let mut level = 0;
         while root.iter().any(|entry| entry.level >= level) {
             // Levels never rise from one entry to the next.
@@ -190,7 +190,7 @@ impl ObjectBuilder {
     }
 
     /// Ends the object with producers and a root, which is not empty. Returns `pointer` with what these say.
-    pub fn add_root(
+    pub(crate) fn add_root(
         &mut self,
         topic: &str,
         mut root: Vec<IndexEntry>,
@@ -213,7 +213,7 @@ impl ObjectBuilder {
         pointer
     }
 
-    pub fn store(self, tier: &Tier) -> Result<(), TierError> {
+    pub(crate) fn store(self, tier: &Tier) -> Result<(), TierError> {
         let name = format!("{}/{}", tier.folder, self.name);
         let content = Bytes::from(self.content);
         let result = tier.bucket.put(&name, content.clone());

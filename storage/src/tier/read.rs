@@ -214,7 +214,7 @@ impl TierIndex<'_> {
     }
 
     /// The first block that is `matches`. A page must be wanted if one of its blocks is.
-    pub fn first(
+    pub(crate) fn first(
         &mut self,
         matches: &dyn Fn(&IndexEntry) -> bool,
     ) -> Result<Option<BlockLocation>, TierError> {

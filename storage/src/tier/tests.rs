@@ -45,7 +45,7 @@ fn timestamp(offset: i64) -> i64 {
 
 impl Bench {
     /// Each block gets one batch.
-    pub fn new(records: i64) -> Bench {
+    pub(crate) fn new(records: i64) -> Bench {
         let fs = MemoryFs::new().shared();
         let options = OpenOptions {
             key: LogKey::default(),
@@ -81,7 +81,7 @@ impl Bench {
         bench
     }
 
-    pub fn with(&mut self, change: impl FnOnce(&mut Log, &mut Vec<crate::IoJob>)) {
+    pub(crate) fn with(&mut self, change: impl FnOnce(&mut Log, &mut Vec<crate::IoJob>)) {
         let mut jobs = Vec::new();
         change(&mut self.log, &mut jobs);
         while !jobs.is_empty() {
@@ -97,7 +97,7 @@ impl Bench {
         job.unwrap().run().map(Option::unwrap)
     }
 
-    pub fn upload(&mut self, bound: i64) {
+    pub(crate) fn upload(&mut self, bound: i64) {
         let uploaded = self.try_upload(bound).unwrap();
         self.tier.pointer = self.tier.pointer.with(&uploaded).unwrap();
         assert_eq!(
@@ -117,7 +117,7 @@ impl Bench {
         );
     }
 
-    pub fn sweep(&self) -> usize {
+    pub(crate) fn sweep(&self) -> usize {
         let mut after = Some(String::new());
         while let Some(name) = after {
             after = self.tier.sweep(&name, i64::MAX).unwrap();

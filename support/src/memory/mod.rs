@@ -380,6 +380,7 @@ impl MemoryPool {
         self
     }
 
+    /// Marks a pool whose permits are held during writes to other systems.
     pub const fn with_slow_holders(mut self) -> MemoryPool {
         self.has_slow_holders = true;
         self

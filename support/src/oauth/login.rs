@@ -34,7 +34,9 @@ const ASSERTION_KEYS: [&str; 2] = [
 /// A client's tokens, and the SASL extensions that it sends with them.
 #[derive(Clone)]
 pub struct OAuthLogin {
+    /// Where its tokens come from.
     pub tokens: TokenSource,
+    /// The SASL extensions that it sends with a token (RFC 7628).
     pub extensions: Vec<(String, String)>,
 }
 

@@ -74,14 +74,14 @@ pub(super) enum TimeZone {
 }
 
 impl TimeZone {
-    pub const UTC: TimeZone = TimeZone::Offset { minutes: 0 };
+    pub(crate) const UTC: TimeZone = TimeZone::Offset { minutes: 0 };
 
     const UNKNOWN: TimeZone = TimeZone::Ambiguous {
         westmost_minutes: WESTMOST_MINUTES,
     };
 
     /// Reads all that follows a time of day, in capitals.
-    pub fn parse(text: &str) -> Option<TimeZone> {
+    pub(crate) fn parse(text: &str) -> Option<TimeZone> {
         // After the offset, Java names the zone in brackets, JavaScript in parentheses, and Go after a space.
         let words: Vec<&str> = text.split(['[', '(']).next()?.split_whitespace().collect();
         let is_name = |word: &&str| {
@@ -106,7 +106,7 @@ impl TimeZone {
     }
 
     /// The lowest offset that it may have.
-    pub fn westmost_minutes(self) -> i32 {
+    pub(crate) fn westmost_minutes(self) -> i32 {
         match self {
             TimeZone::Missing => WESTMOST_MINUTES,
             TimeZone::Offset { minutes } => minutes,

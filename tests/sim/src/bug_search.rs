@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const FINDS_MAX: usize = 8;
 
 /// Returns a seed among `seeds` for which `finds` holds. `name` is that of the search, and of its file.
-pub fn first_find(
+pub(crate) fn first_find(
     name: &str,
     seeds: impl Iterator<Item = u64>,
     finds: impl FnMut(u64) -> bool,

@@ -60,7 +60,7 @@ macro_rules! accidents {
         $(mod $kind {
             use super::*;
 
-            pub fn run(options: &Options) -> Outcome {
+            pub(crate) fn run(options: &Options) -> Outcome {
                 with_only(&[Accident::$accident], options)
             }
         })*

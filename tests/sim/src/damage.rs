@@ -30,12 +30,12 @@ pub(crate) struct BitFlips {
 impl BitFlips {
     /// Brokers may find damage, although no bit has flipped.
     #[cfg(test)]
-    pub fn expect_damage(&mut self) {
+    pub(crate) fn expect_damage(&mut self) {
         self.has_any = true;
     }
 
     /// A bit of this log has flipped.
-    pub fn note(&mut self, host: HostId, key: LogKey, is_compacted: bool) {
+    pub(crate) fn note(&mut self, host: HostId, key: LogKey, is_compacted: bool) {
         self.open.push((host, key));
         self.needs_calm |= is_compacted;
         self.has_any = true;

@@ -19,11 +19,11 @@ use klamm_consensus::{ConfigResource, MetadataImage, PartitionState, Topic};
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::record::{Batch, Batches};
 use klamm_storage::{Log, LogKey, LogRead};
+use table::Table;
 
 use crate::host::Host;
 use crate::ids::HostId;
 use crate::trace::Trace;
-use table::Table;
 
 /// The replicas are checked after this many events, and after each change of the metadata.
 const EVERY: u64 = 16;
@@ -48,7 +48,7 @@ pub(crate) struct Inspector {
 
 impl Inspector {
     /// Checks the nodes after an event.
-    pub fn look(&mut self, hosts: &[Host], trace: &Trace) -> Result<(), String> {
+    pub(crate) fn look(&mut self, hosts: &[Host], trace: &Trace) -> Result<(), String> {
         self.events += 1;
         let newest = hosts
             .iter()
@@ -156,23 +156,23 @@ impl Inspector {
     }
 
     /// The end of the records that were ever committed in a partition.
-    pub fn committed_end(&self, key: LogKey) -> i64 {
+    pub(crate) fn committed_end(&self, key: LogKey) -> i64 {
         self.committed.get(&key).map_or(0, |(end, _)| *end)
     }
 
     /// Whether a broker has a replica of a partition, according to the newest metadata.
-    pub fn is_replica(&self, key: LogKey, id: BrokerId) -> bool {
+    pub(crate) fn is_replica(&self, key: LogKey, id: BrokerId) -> bool {
         let topic = self.image.topic(key.topic_id);
         topic.is_some_and(|topic| topic.partitions[key.partition as usize].replicas.contains(&id))
     }
 
     /// Whether every node serves, and every partition has several replicas, all of them in sync.
-    pub fn is_whole(&self, hosts: &[Host]) -> bool {
+    pub(crate) fn is_whole(&self, hosts: &[Host]) -> bool {
         hosts.iter().all(Host::is_sound) && self.unsettled().is_none()
     }
 
     /// A partition with a replica that is missing or not in sync.
-    pub fn unsettled(&self) -> Option<String> {
+    pub(crate) fn unsettled(&self) -> Option<String> {
         let is_settled =
             |one: &PartitionState| one.isr.len() == one.replicas.len().max(2) && !one.is_reassigning();
         let (topic, key, partition) = partitions(&self.image).find(|(_, _, one)| !is_settled(one))?;
@@ -180,7 +180,7 @@ impl Inspector {
     }
 
     /// Compares the committed batches of all replicas, byte by byte.
-    pub fn compare(&self, hosts: &[Host]) -> Result<(), String> {
+    pub(crate) fn compare(&self, hosts: &[Host]) -> Result<(), String> {
         for (topic, key, partition) in partitions(&self.image) {
             let configs = self.image.configs(&ConfigResource::Topic(topic.name.clone()));
             let policy = configs.and_then(|configs| configs.get("cleanup.policy"));

@@ -15,7 +15,7 @@ use crate::world::World;
 
 /// All lines of one broker.
 #[derive(Default)]
-pub struct Peers(BTreeMap<PeerChannelId, PeerChannel>);
+pub(crate) struct Peers(BTreeMap<PeerChannelId, PeerChannel>);
 
 #[derive(Default)]
 struct PeerChannel {
@@ -45,7 +45,7 @@ enum State {
 
 impl Peers {
     /// Adds a request; returns the event for its timeout.
-    pub fn push(&mut self, call: PeerCall) -> HostEvent {
+    pub(crate) fn push(&mut self, call: PeerCall) -> HostEvent {
         let id = (call.to.id, call.channel, call.shard(), call.side_connection());
         let line = self.0.entry(id).or_default();
         let number = line.next_number;
@@ -55,19 +55,19 @@ impl Peers {
     }
 
     /// The connections that are open.
-    pub fn links(&self) -> impl Iterator<Item = LinkId> {
+    pub(crate) fn links(&self) -> impl Iterator<Item = LinkId> {
         let connections = self.0.values().filter_map(|line| line.connection.as_ref());
         connections.map(|connection| connection.link)
     }
 
     /// Sends the requests whose turn has come.
-    pub fn begin(&mut self, from: HostId, world: &mut World) -> Vec<PeerReply> {
+    pub(crate) fn begin(&mut self, from: HostId, world: &mut World) -> Vec<PeerReply> {
         let lines = self.0.values_mut();
         lines.filter_map(|line| line.begin(from, world)).collect()
     }
 
     /// Data has arrived on a connection.
-    pub fn arrived(&mut self, world: &mut World, link: LinkId) -> Vec<PeerReply> {
+    pub(crate) fn arrived(&mut self, world: &mut World, link: LinkId) -> Vec<PeerReply> {
         let mut lines = self.0.values_mut();
         let line = lines.find(|line| line.connection.as_ref().is_some_and(|open| open.link == link));
         let Some(line) = line else { return Vec::new() };
@@ -84,7 +84,7 @@ impl Peers {
     /// How much longer a request may take, as its line has made progress since it was queued. The server starts a timeout
     /// when the request's turn comes. Between distant brokers that matters: after a long queue, no request would have
     /// the time to open a connection.
-    pub fn extension_us(&self, world: &World, id: PeerChannelId, number: u64) -> Option<u64> {
+    pub(crate) fn extension_us(&self, world: &World, id: PeerChannelId, number: u64) -> Option<u64> {
         let line = self.0.get(&id)?;
         let at = line.calls.iter().position(|(waiting, _)| *waiting == number)?;
         let is_extended =
@@ -103,7 +103,7 @@ impl Peers {
 
     /// A request has timed out. If it was in flight, later responses would be matched to the wrong requests, so the
     /// connection is closed.
-    pub fn overdue(&mut self, world: &mut World, id: PeerChannelId, number: u64) -> Vec<PeerReply> {
+    pub(crate) fn overdue(&mut self, world: &mut World, id: PeerChannelId, number: u64) -> Vec<PeerReply> {
         let Some(line) = self.0.get_mut(&id) else {
             return Vec::new();
         };
@@ -232,7 +232,7 @@ impl PeerChannel {
 }
 
 /// The text of a reply, for the trace.
-pub fn describe(reply: &PeerReply) -> String {
+pub(crate) fn describe(reply: &PeerReply) -> String {
     let response = match &reply.response {
         Ok(response) => format!("{response:?}"),
         Err(error) => error.to_string(),

@@ -7,7 +7,7 @@ use klamm_broker::config::{self, Assignment, BrokerConfig, Origin};
 use crate::ids::HostId;
 
 /// The number of brokers; two are a majority.
-pub const BROKERS: usize = 3;
+pub(crate) const BROKERS: usize = 3;
 
 /// The roles of the machines of a cluster.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ const PROPERTIES: [(&str, &str); 10] = [
 ];
 
 /// A broker's port for clients.
-pub fn port(host: HostId) -> u16 {
+pub(crate) fn port(host: HostId) -> u16 {
     FIRST_PORT + u16::try_from(host).expect("there are few hosts")
 }
 
@@ -74,14 +74,14 @@ fn controller_port(host: HostId) -> u16 {
 }
 
 /// The host with this port, and whether it is the controller's.
-pub fn host_at(port: u16) -> (HostId, bool) {
+pub(crate) fn host_at(port: u16) -> (HostId, bool) {
     let place = port - FIRST_PORT;
     (usize::from(place % FOR_NODES), place >= FOR_NODES)
 }
 
 /// The settings of a broker that is a single-node cluster. With `durable`, it syncs everything before it
 /// acknowledges it.
-pub fn broker(host: HostId, durable: bool) -> BrokerConfig {
+pub(crate) fn broker(host: HostId, durable: bool) -> BrokerConfig {
     let listener = format!("PLAINTEXT://127.0.0.1:{}", port(host));
     let mut own = vec![
         ("node.id", host.to_string()),
@@ -93,11 +93,11 @@ pub fn broker(host: HostId, durable: bool) -> BrokerConfig {
 }
 
 /// The session for a fast failover, which is also the default of 0.5.0.
-pub const SHORT_SESSION: (&str, &str) = ("broker.session.timeout.ms", "1500");
+pub(crate) const SHORT_SESSION: (&str, &str) = ("broker.session.timeout.ms", "1500");
 
 /// Whether a seed gives a node the [`SHORT_SESSION`]. One seed in seven has both sessions, as in a rolling upgrade. Layouts,
 /// syncs and accidents follow from the seed too, by other divisors.
-pub fn has_short_session(seed: u64, host: HostId) -> bool {
+pub(crate) fn has_short_session(seed: u64, host: HostId) -> bool {
     match seed % 7 {
         0..3 => false,
         3..6 => true,
@@ -106,12 +106,12 @@ pub fn has_short_session(seed: u64, host: HostId) -> bool {
 }
 
 /// The settings of a node in a cluster. With `syncs`, it syncs everything before it acknowledges it.
-pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
+pub(crate) fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
     member_with(host, layout, syncs, &[])
 }
 
 /// The same with more settings.
-pub fn member_with(
+pub(crate) fn member_with(
     host: HostId,
     layout: &Layout,
     syncs: bool,

@@ -25,7 +25,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn new(seed: u64) -> Watchdog {
+    pub(crate) fn new(seed: u64) -> Watchdog {
         let runner = std::thread::current();
         Watchdog::with(CHECK_INTERVAL, move |at_us| {
             // Not `eprintln`: the output that a test captures is lost when its process ends.
@@ -63,12 +63,12 @@ impl Watchdog {
     }
 
     /// An event begins at this simulated time.
-    pub fn begin(&self, now_us: u64) {
+    pub(crate) fn begin(&self, now_us: u64) {
         self.event_us.store(now_us, Ordering::Relaxed);
     }
 
     /// The event has ended. A run may rest for any time, for instance while another world runs.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.event_us.store(IDLE, Ordering::Relaxed);
     }
 }

@@ -80,8 +80,10 @@ mod tests {
 
     fn capacity_gib(dirs: &[DescribeLogDirsResult], replicas_gib: &[u64]) -> u64 {
         let details = dirs.iter().map(|dir| {
-            let mut details = DirDetails::default();
-            details.file_system = dir.log_dir.parse().unwrap();
+            let details = DirDetails {
+                file_system: dir.log_dir.parse().unwrap(),
+                ..DirDetails::default()
+            };
             (dir.log_dir.clone(), details)
         });
         broker_capacity(dirs, &details.collect(), replicas_gib.iter().map(|gib| gib << 30)) >> 30

@@ -12,16 +12,15 @@ mod wave;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use execute::{Progress, carry_out};
 use klamm_client::admin::ConfigResource;
 use klamm_client::{Admin, Error};
 use klamm_protocol::Str;
 use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsResult;
-
-pub use execute::{Progress, carry_out};
 pub use placement::{Broker, Move, Partition, Placement};
 pub use plan::{Goal, plan, plan_with_racks};
 pub use reassignments::{OngoingMove, cancel_moves, ongoing_moves};
-pub use wave::{first_wave, wave_length};
+pub use wave::first_wave;
 
 /// The cluster-wide setting with the ids of the drained brokers.
 pub const DRAINED: Str = Str::from_static("klamm.drained.brokers");

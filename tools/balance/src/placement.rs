@@ -86,7 +86,7 @@ pub struct Move {
 
 impl Move {
     /// The brokers that have to copy the partition.
-    pub fn added(&self) -> impl Iterator<Item = i32> {
+    pub(crate) fn added(&self) -> impl Iterator<Item = i32> {
         self.to
             .iter()
             .copied()

@@ -61,12 +61,6 @@ pub fn first_wave(moves: &[Move]) -> Vec<&Move> {
     take_wave(&mut moves.iter().collect(), &[])
 }
 
-/// How many of the first moves can run at the same time; at least 1. [`first_wave`] also finds those further on.
-pub fn wave_length(moves: &[Move]) -> usize {
-    let mut traffic = MoveTraffic::default();
-    moves.iter().take_while(|one| traffic.admit(one)).count().max(1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,7 +86,6 @@ mod tests {
             for pairs in [1, 10] {
                 let moves = Vec::from_iter((0..pairs * 200).map(|n| copy(n / 200, 500 + n / 200, gib)));
                 assert_eq!(first_wave(&moves).len(), pairs as usize * for_each_pair);
-                assert_eq!(wave_length(&moves), for_each_pair);
             }
         }
     }

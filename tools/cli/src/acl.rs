@@ -117,7 +117,7 @@ impl AclArgs {
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: Acl) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Acl) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
     match arguments.action {

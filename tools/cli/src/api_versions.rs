@@ -33,7 +33,7 @@ pub struct ServedApi {
 ///
 /// # Errors
 /// If the broker does not respond.
-pub async fn run(arguments: ApiVersions, served: &[ServedApi]) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: ApiVersions, served: &[ServedApi]) -> Result<(), Failure> {
     let mut table = Table::new(&["key", "api", "min", "max"]);
     let mut row = |key: i16, min: i16, max: i16| {
         let name = messages::api(key).map(|known| known.name);

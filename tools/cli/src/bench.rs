@@ -85,7 +85,7 @@ pub struct Bench {
 ///
 /// # Errors
 /// If the cluster refuses a request, or records are lost.
-pub async fn run(arguments: Bench) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Bench) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let cluster = arguments.connection.cluster().await?;
     let admin = Admin::new(cluster.clone());

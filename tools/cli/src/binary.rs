@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 /// How bytes are written as text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     /// Raw bytes.
     #[default]
     Plain,
@@ -17,7 +17,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// Appends the text of these bytes.
-    pub fn write(self, bytes: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn write(self, bytes: &[u8], out: &mut Vec<u8>) {
         let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
         match self {
             Encoding::Plain => out.extend_from_slice(bytes),
@@ -30,7 +30,7 @@ impl Encoding {
     ///
     /// # Errors
     /// The end of a sentence about the text.
-    pub fn read(self, text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    pub(crate) fn read(self, text: &[u8]) -> Result<Vec<u8>, &'static str> {
         match self {
             Encoding::Plain => Ok(text.to_vec()),
             Encoding::Hex => {

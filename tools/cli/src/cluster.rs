@@ -5,9 +5,8 @@ mod overview;
 use klamm_client::Admin;
 use klamm_client::admin::{ClusterState, Departure, VoterState};
 
-use super::elect;
 use super::moves::{self, MoveRequest};
-use super::{ClusterArgs, ExecuteArgs, Failure, FormatArgs};
+use super::{ClusterArgs, ExecuteArgs, Failure, FormatArgs, elect};
 
 /// Arguments of `klamm cluster`.
 #[derive(Debug, clap::Args)]
@@ -83,7 +82,7 @@ enum Change {
 ///
 /// # Errors
 /// If a change fails, or if a part of the cluster does not respond.
-pub async fn run(arguments: Cluster) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Cluster) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
     match arguments.change {

@@ -10,13 +10,13 @@ use crate::Failure;
 
 /// A part of a record that may have a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Field {
+pub(crate) enum Field {
     Key,
     Value,
 }
 
 impl Field {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Field::Key => "key",
             Field::Value => "value",
@@ -24,11 +24,11 @@ impl Field {
     }
 
     /// The subject that serialisers use by default.
-    pub fn subject(self, topic: &str) -> String {
+    pub(crate) fn subject(self, topic: &str) -> String {
         format!("{topic}-{}", self.name())
     }
 
-    pub fn of(self, record: &mut ProducerRecord) -> &mut Option<Bytes> {
+    pub(crate) fn of(self, record: &mut ProducerRecord) -> &mut Option<Bytes> {
         match self {
             Field::Key => &mut record.key,
             Field::Value => &mut record.value,
@@ -46,7 +46,7 @@ impl Field {
 
 /// The schema that encodes keys or values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SchemaChoice {
+pub(crate) struct SchemaChoice {
     pub subject: String,
     /// `None` for the latest.
     pub version: Option<i32>,
@@ -55,7 +55,7 @@ pub struct SchemaChoice {
 }
 
 impl SchemaChoice {
-    pub fn latest(subject: String) -> SchemaChoice {
+    pub(crate) fn latest(subject: String) -> SchemaChoice {
         SchemaChoice {
             subject,
             version: None,
@@ -67,7 +67,7 @@ impl SchemaChoice {
 /// The result of decoding a key or value.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "registry"), allow(dead_code, reason = "nothing is decoded"))]
-pub enum Decoded {
+pub(crate) enum Decoded {
     /// It names no schema.
     #[default]
     Unchanged,
@@ -79,7 +79,7 @@ pub enum Decoded {
 
 /// The schemas of a cluster.
 #[cfg(feature = "registry")]
-pub struct Codec {
+pub(crate) struct Codec {
     cluster: Cluster,
     schemas: klamm_registry::Schemas,
     /// The registry's REST interface, once the brokers have refused to show all schemas.
@@ -90,7 +90,7 @@ pub struct Codec {
 
 #[cfg(feature = "registry")]
 impl Codec {
-    pub fn open(cluster: &Cluster) -> Result<Codec, Failure> {
+    pub(crate) fn open(cluster: &Cluster) -> Result<Codec, Failure> {
         Ok(Codec {
             cluster: cluster.clone(),
             schemas: klamm_registry::Schemas::of(cluster.options().clone()),
@@ -163,11 +163,11 @@ impl Codec {
 
 /// A binary without the registry has no schemas.
 #[cfg(not(feature = "registry"))]
-pub enum Codec {}
+pub(crate) enum Codec {}
 
 #[cfg(not(feature = "registry"))]
 impl Codec {
-    pub fn open(_: &Cluster) -> Result<Codec, Failure> {
+    pub(crate) fn open(_: &Cluster) -> Result<Codec, Failure> {
         Err(Failure::Message(
             "schemas need the registry, and this binary was built without it".to_owned(),
         ))
@@ -184,7 +184,7 @@ impl Codec {
 
 impl Codec {
     /// Replaces a key or value that names a schema by its JSON.
-    pub async fn decode(&mut self, record: &mut ConsumedRecord, field: Field) -> Decoded {
+    pub(crate) async fn decode(&mut self, record: &mut ConsumedRecord, field: Field) -> Decoded {
         let header = record.headers.iter().rfind(|(name, _)| *name == field.header());
         let content = match field {
             Field::Key => &mut record.key,
@@ -203,7 +203,7 @@ impl Codec {
     ///
     /// # Errors
     /// If the schema does not exist, or the JSON does not fit it.
-    pub async fn encode(
+    pub(crate) async fn encode(
         &mut self,
         record: &mut ProducerRecord,
         field: Field,

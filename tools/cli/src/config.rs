@@ -100,7 +100,7 @@ impl ConfigResourceArgs {
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: Config) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Config) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
     let (resource, changes) = match arguments.action {

@@ -93,7 +93,7 @@ struct ConnectorName {
 ///
 /// # Errors
 /// If the server refuses the request.
-pub async fn run(arguments: Connector) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Connector) -> Result<(), Failure> {
     let url = arguments.server.as_deref().unwrap_or(LOCAL_SERVER);
     let server = Server::new(url, arguments.user.as_deref());
     if let (None, Ok(bootstrap)) = (&arguments.server, std::env::var("KLAMM_BOOTSTRAP")) {
@@ -227,14 +227,14 @@ fn path(name: &str, rest: &str) -> String {
 }
 
 /// A worker of Connect.
-pub struct Server {
+pub(crate) struct Server {
     url: String,
     user: Option<(String, Secret)>,
 }
 
 impl Server {
     /// `user` is NAME:PASSWORD.
-    pub fn new(url: &str, user: Option<&str>) -> Server {
+    pub(crate) fn new(url: &str, user: Option<&str>) -> Server {
         let scheme = if url.contains("://") { "" } else { "http://" };
         let user = user.map(|user| user.split_once(':').unwrap_or((user, "")));
         Server {
@@ -244,7 +244,7 @@ impl Server {
     }
 
     /// Creates a connector, or replaces its settings.
-    pub async fn set(&self, name: &str, settings: &Value) -> Result<(), Failure> {
+    pub(crate) async fn set(&self, name: &str, settings: &Value) -> Result<(), Failure> {
         self.request("PUT", &path(name, "/config"), Some(settings))
             .await
             .map(drop)

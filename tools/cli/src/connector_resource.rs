@@ -24,13 +24,13 @@ struct ResourceMetadata {
 }
 
 /// Whether a text in YAML or JSON has a resource of the kind `KafkaConnector`.
-pub fn is_in(text: &str) -> bool {
+pub(crate) fn is_in(text: &str) -> bool {
     let kind = Regex::new(r#"(?m)(^\s*kind|"kind")\s*:\s*["']?KafkaConnector\b"#);
     kind.expect("the pattern is valid").is_match(text)
 }
 
 /// The settings of the text's only connector, or else of the one with this name.
-pub fn settings(text: &str, name: &str) -> Result<Value, String> {
+pub(crate) fn settings(text: &str, name: &str) -> Result<Value, String> {
     let resources = serde_saphyr::from_multiple_with_options::<Resource>(text, yaml_value::parser_options());
     let mut connectors = resources.map_err(|error| error.without_snippet().to_string())?;
     connectors.retain(|resource| resource.kind == "KafkaConnector");

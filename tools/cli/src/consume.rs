@@ -118,7 +118,7 @@ enum OutputFormat {
 ///
 /// # Errors
 /// If the cluster refuses a request, or a partition cannot be read up to the end that the arguments name.
-pub async fn run(arguments: Consume) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Consume) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let cluster = arguments.connection.cluster().await?;
     let admin = Admin::new(cluster.clone());

@@ -57,7 +57,7 @@ impl LeaderlessPartition {
 
 /// Shows the partitions without a leader, and what each may lose. With `--execute`, elects their leaders. `topics` selects
 /// some; empty means all.
-pub async fn run(
+pub(crate) async fn run(
     admin: &Admin,
     topics: &[String],
     confirm: &ExecuteArgs,

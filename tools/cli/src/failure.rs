@@ -31,7 +31,8 @@ impl From<io::Error> for Failure {
 
 impl Failure {
     /// The explanation for a 401 from an HTTP port.
-    pub const HTTP_LOGIN: &str = "it requires authentication: --user NAME:PASSWORD, one of klamm.http.users";
+    pub(crate) const HTTP_LOGIN: &str =
+        "it requires authentication: --user NAME:PASSWORD, one of klamm.http.users";
 
     /// Advice for when the certificate of an HTTP port is not accepted; `None` for other errors of a request.
     pub fn certificate_advice(error: &str) -> Option<&'static str> {
@@ -44,7 +45,7 @@ impl Failure {
     }
 
     /// Whether the reader of standard output has closed it.
-    pub fn is_closed_pipe(&self) -> bool {
+    pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Failure::Stream(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 

@@ -150,7 +150,7 @@ pub(crate) const SHARE: &str = "share";
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: Group) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Group) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
     let destroys = matches!(

@@ -23,7 +23,7 @@ const ARRAY_BYTES_MAX: usize = 512 << 20;
 
 /// Lines without their ends.
 #[derive(Default)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     bytes: Vec<u8>,
     ends: Vec<usize>,
     /// How many bytes of the input were read up to here.
@@ -33,7 +33,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    pub fn lines(self) -> impl ExactSizeIterator<Item = Bytes> {
+    pub(crate) fn lines(self) -> impl ExactSizeIterator<Item = Bytes> {
         let (bytes, mut start) = (Bytes::from(self.bytes), 0);
         let ends = self.ends.into_iter();
         ends.map(move |end| bytes.slice(std::mem::replace(&mut start, end)..end))
@@ -41,7 +41,7 @@ impl Chunk {
 }
 
 /// These bytes as the only line.
-pub fn one(bytes: Vec<u8>) -> mpsc::Receiver<io::Result<Chunk>> {
+pub(crate) fn one(bytes: Vec<u8>) -> mpsc::Receiver<io::Result<Chunk>> {
     let (sender, chunks) = mpsc::channel(1);
     let chunk = Chunk {
         ends: vec![bytes.len()],
@@ -54,7 +54,7 @@ pub fn one(bytes: Vec<u8>) -> mpsc::Receiver<io::Result<Chunk>> {
 
 /// Starts reading. It ends after an error, and after a line of more than `longest` bytes, which is cut off beyond that.
 /// With `is_json`, the elements of an array count as lines.
-pub fn read(longest: usize, is_json: bool) -> mpsc::Receiver<io::Result<Chunk>> {
+pub(crate) fn read(longest: usize, is_json: bool) -> mpsc::Receiver<io::Result<Chunk>> {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
         let pending = RefCell::new(Chunk::default());

@@ -17,7 +17,7 @@ use crate::codec::Decoded;
 use crate::kcat_record;
 
 /// Appends a record, and a line end. `decoded` has the results of decoding its key and its value.
-pub fn write(record: &ConsumedRecord, decoded: &[Decoded; 2], out: &mut Vec<u8>) -> io::Result<()> {
+pub(crate) fn write(record: &ConsumedRecord, decoded: &[Decoded; 2], out: &mut Vec<u8>) -> io::Result<()> {
     out.extend_from_slice(b"{\"topic\":");
     serde_json::to_writer(&mut *out, &*record.topic)?;
     let (partition, offset, timestamp) = (record.partition, record.offset, record.timestamp_ms);
@@ -73,7 +73,7 @@ fn write_bytes(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) -> io::Resul
 }
 
 /// A parsed record. Its key and its value are kept separately, since a schema may still have to encode them.
-pub struct JsonRecord {
+pub(crate) struct JsonRecord {
     /// The topic is empty if the object names none.
     pub record: ProducerRecord,
     pub key: Option<Content>,
@@ -81,7 +81,7 @@ pub struct JsonRecord {
 }
 
 /// A key or a value.
-pub enum Content {
+pub(crate) enum Content {
     /// From `key_hex` or `value_hex`.
     Bytes(Bytes),
     /// JSON text.
@@ -143,7 +143,7 @@ impl JsonRecord {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn parse(text: &[u8]) -> Result<JsonRecord, String> {
+    pub(crate) fn parse(text: &[u8]) -> Result<JsonRecord, String> {
         // serde would take the elements of an array for the members.
         if !text.trim_ascii_start().starts_with(b"{") {
             return Err("an object with key and value is expected".to_owned());
@@ -244,7 +244,7 @@ fn base64(text: &[u8]) -> Result<Bytes, String> {
 ///
 /// # Errors
 /// If it is no array.
-pub fn elements(array: &[u8]) -> Result<Vec<&str>, String> {
+pub(crate) fn elements(array: &[u8]) -> Result<Vec<&str>, String> {
     #[derive(Deserialize)]
     struct RecordPosition {
         topic: Option<String>,
@@ -312,7 +312,7 @@ impl Content {
     ///
     /// # Errors
     /// If it needs its schema.
-    pub fn plain(content: Option<Content>, name: &str) -> Result<Option<Bytes>, String> {
+    pub(crate) fn plain(content: Option<Content>, name: &str) -> Result<Option<Bytes>, String> {
         let bytes = |content| match content {
             Content::Bytes(bytes) | Content::Exported(_, bytes) => Ok(bytes),
             Content::Json(json) if json.starts_with('"') => serde_json::from_str::<String>(&json)

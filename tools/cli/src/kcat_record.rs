@@ -29,12 +29,12 @@ struct KcatRecord {
 }
 
 /// Whether a line has the members by which kcat's records differ from ours and from Connect's envelope.
-pub fn is_from_kcat(line: &[u8]) -> bool {
+pub(crate) fn is_from_kcat(line: &[u8]) -> bool {
     let members = serde_json::from_slice::<std::collections::BTreeMap<String, IgnoredAny>>(line);
     members.is_ok_and(|members| members.contains_key("payload") && members.contains_key("offset"))
 }
 
-pub fn parse(line: &[u8]) -> serde_json::Result<ProducerRecord> {
+pub(crate) fn parse(line: &[u8]) -> serde_json::Result<ProducerRecord> {
     let record: KcatRecord = serde_json::from_slice(line)?;
     Ok(ProducerRecord {
         topic: record.topic.into(),

@@ -64,13 +64,12 @@ mod unseen;
 mod user;
 mod yaml_value;
 
-pub use klamm_support::clock::unix_ms as now_ms;
-
 pub use self::api_versions::ServedApi;
 pub use self::command::Command;
 pub use self::failure::Failure;
 pub use self::lost::LostArgs;
-pub use self::options::{Access, ClusterArgs, FormatArgs};
+pub(crate) use self::options::Access;
+pub use self::options::{ClusterArgs, FormatArgs};
 use self::options::{ExecuteArgs, assignment, connect};
 pub use self::outcome::run;
 use self::outcome::show_results;

@@ -17,7 +17,7 @@ use crate::progress::ProgressBar;
 
 /// The change that an operator requests.
 #[derive(Clone, Debug)]
-pub enum MoveRequest {
+pub(crate) enum MoveRequest {
     /// These brokers get their share of the replicas, even if they were drained.
     Add(BTreeSet<i32>),
     /// These brokers give up all their replicas.
@@ -27,7 +27,7 @@ pub enum MoveRequest {
 }
 
 /// Shows the moves for a requested change. With `--execute`, carries them out and shows their progress.
-pub async fn run(
+pub(crate) async fn run(
     admin: &Admin,
     request: MoveRequest,
     confirm: &ExecuteArgs,
@@ -184,7 +184,7 @@ fn set_leaderless_aside(placement: &mut Placement, ids: &BTreeSet<i32>) {
 }
 
 /// Makes a plan, and says which brokers it leaves alone because they are down.
-pub async fn plan(admin: &Admin, placement: &Placement, goal: Goal<'_>) -> Result<Vec<Move>, Failure> {
+pub(crate) async fn plan(admin: &Admin, placement: &Placement, goal: Goal<'_>) -> Result<Vec<Move>, Failure> {
     let fenced = fenced_brokers(admin).await.into_iter();
     let down_racks = fenced.map(|(id, (_, rack))| (id, rack)).collect_map();
     for id in placement.down_brokers() {
@@ -195,14 +195,14 @@ pub async fn plan(admin: &Admin, placement: &Placement, goal: Goal<'_>) -> Resul
 
 /// The address and rack of each fenced broker. Metadata omits these, and brokers before Kafka 4.0 do not
 /// report them.
-pub async fn fenced_brokers(admin: &Admin) -> FencedBrokers {
+pub(crate) async fn fenced_brokers(admin: &Admin) -> FencedBrokers {
     try_fenced_brokers(admin).await.unwrap_or_default()
 }
 
 type FencedBrokers = BTreeMap<i32, (String, Option<Str>)>;
 
 /// Like [`fenced_brokers`], but fails if no broker responds.
-pub async fn try_fenced_brokers(admin: &Admin) -> Result<FencedBrokers, Error> {
+pub(crate) async fn try_fenced_brokers(admin: &Admin) -> Result<FencedBrokers, Error> {
     let request = DescribeClusterRequest {
         include_fenced_brokers: true,
         ..DescribeClusterRequest::default()
@@ -222,7 +222,7 @@ pub async fn try_fenced_brokers(admin: &Admin) -> Result<FencedBrokers, Error> {
 }
 
 /// Unregisters a broker that is stopped, and empty unless `is_forced`. Its node may go on as a controller.
-pub async fn remove(admin: &Admin, id: i32, is_forced: bool) -> Result<(), Failure> {
+pub(crate) async fn remove(admin: &Admin, id: i32, is_forced: bool) -> Result<(), Failure> {
     let placement = balance::read_placement(admin, &LogDirs::new()).await?;
     if !is_forced {
         check_empty(&placement, id).map_err(|refusal| {
@@ -249,7 +249,7 @@ pub async fn remove(admin: &Admin, id: i32, is_forced: bool) -> Result<(), Failu
 }
 
 /// How well a cluster is balanced, in words.
-pub async fn balance_summary(admin: &Admin, placement: &Placement) -> Result<String, Failure> {
+pub(crate) async fn balance_summary(admin: &Admin, placement: &Placement) -> Result<String, Failure> {
     check_direct(admin)?;
     if let Some(topic) = admin.moving_topics().await?.first() {
         return Ok(format!("replicas of {topic} are moving"));
@@ -266,7 +266,7 @@ pub async fn balance_summary(admin: &Admin, placement: &Placement) -> Result<Str
 }
 
 /// The number of replicas that a broker has.
-pub fn replicas_on(placement: &Placement, id: i32) -> usize {
+pub(crate) fn replicas_on(placement: &Placement, id: i32) -> usize {
     placement
         .partitions
         .iter()
@@ -275,7 +275,7 @@ pub fn replicas_on(placement: &Placement, id: i32) -> usize {
 }
 
 /// The placement to plan with: no reassignment is left that can end, and the free space of each broker is known.
-pub async fn settled_placement(admin: &Admin, confirm: &ExecuteArgs) -> Result<Placement, Failure> {
+pub(crate) async fn settled_placement(admin: &Admin, confirm: &ExecuteArgs) -> Result<Placement, Failure> {
     wait_for_others(admin, confirm).await?;
     let placement = placement(admin).await?;
     check_direct(admin)?;
@@ -381,7 +381,7 @@ async fn topic_with_live_move(admin: &Admin) -> Result<Option<Str>, Failure> {
 }
 
 /// Prints a plan.
-pub fn show(moves: &[Move], format: Format) -> Result<(), Failure> {
+pub(crate) fn show(moves: &[Move], format: Format) -> Result<(), Failure> {
     let mut table = Table::new(&["topic", "partition", "from", "to", "bytes", "reason"]);
     let mut sorted: Vec<&Move> = moves.iter().collect();
     sorted.sort_by_key(|one| (&one.partition.topic, one.partition.index));
@@ -403,7 +403,7 @@ pub fn show(moves: &[Move], format: Format) -> Result<(), Failure> {
 }
 
 /// Carries out a plan, and shows its progress.
-pub async fn carry_out(admin: &Admin, moves: &[Move]) -> Result<(), Failure> {
+pub(crate) async fn carry_out(admin: &Admin, moves: &[Move]) -> Result<(), Failure> {
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let all = moves.iter().map(Move::bytes).sum();
     let mut reported = Progress::default();

@@ -14,14 +14,14 @@ type Offsets = BTreeMap<TopicPartition, i64>;
 
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
 
-pub struct OffsetsFile {
+pub(crate) struct OffsetsFile {
     /// Each with its group, if the file names groups.
     rows: BTreeMap<(Option<String>, TopicPartition), i64>,
 }
 
 impl OffsetsFile {
     /// Reads a file, or standard input for `-`.
-    pub fn read(path: &Path) -> Result<OffsetsFile, Failure> {
+    pub(crate) fn read(path: &Path) -> Result<OffsetsFile, Failure> {
         let text = match path == Path::new("-") {
             true => klamm_support::text::read(std::io::stdin()),
             false => std::fs::File::open(path).and_then(klamm_support::text::read),
@@ -68,7 +68,7 @@ impl OffsetsFile {
     }
 
     /// The offsets for a group. One outside its log becomes the first offset or the end, with a warning.
-    pub async fn offsets_of(&self, admin: &Admin, group: &Str) -> Result<Offsets, Failure> {
+    pub(crate) async fn offsets_of(&self, admin: &Admin, group: &Str) -> Result<Offsets, Failure> {
         let own = self
             .rows
             .iter()

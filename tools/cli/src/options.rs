@@ -33,7 +33,7 @@ pub struct ClusterArgs {
 
 /// The login at the cluster.
 #[derive(Debug, clap::Args)]
-pub struct Access {
+pub(crate) struct Access {
     /// Client properties file for TLS and SASL, with security.protocol, sasl.jaas.config and so on. It may also set
     /// bootstrap.servers.
     #[arg(long, global = true, value_name = "FILE", env = "KLAMM_COMMAND_CONFIG")]
@@ -42,7 +42,7 @@ pub struct Access {
 
 impl Access {
     /// Opens the connections.
-    pub fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
+    pub(crate) fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
         let Some(file) = &self.command_config else {
             return Ok(Arc::new(Tcp));
         };
@@ -195,7 +195,7 @@ impl FormatArgs {
 /// An option for commands that delete or move something: like Kafka's `kafka-consumer-groups --reset-offsets`, they
 /// only show the result by default.
 #[derive(Debug, clap::Args)]
-pub struct ExecuteArgs {
+pub(crate) struct ExecuteArgs {
     /// Apply the change. The default is a dry run.
     #[arg(long)]
     pub(crate) execute: bool,

@@ -11,7 +11,7 @@ use crate::Failure;
 
 /// The option that makes patterns of the names of topics.
 #[derive(Debug, clap::Args)]
-pub struct PatternArgs {
+pub(crate) struct PatternArgs {
     /// Treat each TOPIC as a regular expression that matches whole names. Internal topics never match.
     #[arg(long, short = 'r')]
     regex: bool,
@@ -19,7 +19,7 @@ pub struct PatternArgs {
 
 impl PatternArgs {
     /// The named topics, or those that match now.
-    pub async fn topics(&self, admin: &Admin, names: &[String]) -> Result<Vec<Str>, Failure> {
+    pub(crate) async fn topics(&self, admin: &Admin, names: &[String]) -> Result<Vec<Str>, Failure> {
         if !self.regex {
             return Ok(names.iter().map(|name| name.as_str().into()).collect());
         }
@@ -42,14 +42,14 @@ impl PatternArgs {
 }
 
 /// A pattern that has to match a whole name.
-pub fn whole(pattern: &str) -> Result<Regex, Failure> {
+pub(crate) fn whole(pattern: &str) -> Result<Regex, Failure> {
     // On its own first: `a)|(b` would break out of the brackets.
     let whole = Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")));
     whole.map_err(|error| Failure::Message(error.to_string()))
 }
 
 /// All partitions of a topic, or the chosen one.
-pub async fn partitions(
+pub(crate) async fn partitions(
     admin: &Admin,
     name: &Str,
     chosen: Option<i32>,

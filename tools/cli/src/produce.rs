@@ -119,7 +119,7 @@ enum InputFormat {
 ///
 /// # Errors
 /// The first line that cannot be written. The lines before it are written.
-pub async fn run(arguments: Produce) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Produce) -> Result<(), Failure> {
     let (at, arguments) = (arguments.connection, arguments.records);
     let is_binary = [arguments.key_encoding, arguments.value_encoding] != [Encoding::Plain; 2];
     let is_plain = is_binary || arguments.key_separator.is_some() || arguments.null.is_some();

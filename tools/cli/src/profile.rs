@@ -88,7 +88,7 @@ struct Profiles {
 ///
 /// # Errors
 /// If the profile does not exist, or the file cannot be read or written.
-pub async fn run(arguments: Profile) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Profile) -> Result<(), Failure> {
     let mut all = Profiles::read()?;
     let is_changed = !matches!(arguments.action, Action::List);
     match arguments.action {

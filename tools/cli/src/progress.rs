@@ -57,7 +57,7 @@ impl Drop for ProgressBar {
 }
 
 /// Shows how much of a time has passed, until it is cancelled.
-pub async fn show_elapsed(all: Duration) -> Infallible {
+pub(crate) async fn show_elapsed(all: Duration) -> Infallible {
     let (mut bar, began) = (ProgressBar::new(true), Instant::now());
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     while bar.is_visible() {
@@ -79,7 +79,7 @@ fn line(done: u64, all: Option<u64>, text: &str) -> String {
 }
 
 /// The size of a standard stream in bytes, if it is a file.
-pub fn file_size(stream: impl AsFd) -> Option<u64> {
+pub(crate) fn file_size(stream: impl AsFd) -> Option<u64> {
     let found = File::from(stream.as_fd().try_clone_to_owned().ok()?)
         .metadata()
         .ok()?;

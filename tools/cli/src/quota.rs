@@ -93,7 +93,7 @@ pub(crate) fn belongs_to(entry: &EntryData, entity: &[EntityData]) -> bool {
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: Quota) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Quota) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     match arguments.action {
         Action::List => {}

@@ -20,7 +20,7 @@ pub enum Format {
 
 /// Rows with columns; in JSON an array of objects.
 #[derive(Debug)]
-pub struct Table {
+pub(crate) struct Table {
     columns: Vec<String>,
     /// The column headings for people.
     titles: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Table {
 
 impl Table {
     /// An empty table. The columns are the names in JSON: lower case, words joined by `_`.
-    pub fn new(columns: &[&str]) -> Table {
+    pub(crate) fn new(columns: &[&str]) -> Table {
         let title = |name: &&str| name.replace('_', " ").to_uppercase();
         Table {
             columns: columns.iter().map(|name| (*name).to_owned()).collect(),
@@ -46,7 +46,7 @@ impl Table {
 
     /// An empty table in which the column `sum` may lack parts. People then read "at least" before the figure. In JSON
     /// it stays a number, and each row has `is_complete`.
-    pub fn with_sum(columns: &[&str], sum: &str) -> Table {
+    pub(crate) fn with_sum(columns: &[&str], sum: &str) -> Table {
         Table {
             sum_column: columns.iter().position(|column| *column == sum),
             ..Table::new(columns)
@@ -56,7 +56,7 @@ impl Table {
     /// A table whose column names come from outside and are printed unchanged. Each row has a value for every
     /// column.
     #[cfg(feature = "sql")]
-    pub fn of(columns: Vec<String>, rows: Vec<Vec<Value>>) -> Table {
+    pub(crate) fn of(columns: Vec<String>, rows: Vec<Vec<Value>>) -> Table {
         Table {
             titles: columns.clone(),
             columns,
@@ -66,13 +66,13 @@ impl Table {
     }
 
     /// Adds a row, with a value for every column.
-    pub fn row<const N: usize>(&mut self, values: [Value; N]) {
+    pub(crate) fn row<const N: usize>(&mut self, values: [Value; N]) {
         assert_eq!(N, self.columns.len(), "a value for every column");
         self.rows.push(values.into());
     }
 
     /// Adds a row to a table [with a sum](Table::with_sum).
-    pub fn row_with_sum<const N: usize>(&mut self, values: [Value; N], is_complete: bool) {
+    pub(crate) fn row_with_sum<const N: usize>(&mut self, values: [Value; N], is_complete: bool) {
         if !is_complete {
             self.incomplete_rows.insert(self.rows.len());
         }
@@ -80,12 +80,12 @@ impl Table {
     }
 
     /// Whether there are no rows.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// Prints it to standard output.
-    pub fn show(self, format: Format) -> io::Result<()> {
+    pub(crate) fn show(self, format: Format) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match format {
             Format::Table => self.write(&mut out)?,
@@ -151,24 +151,24 @@ impl Table {
 
 /// Facts and tables about one item; in JSON one object.
 #[derive(Debug, Default)]
-pub struct Report {
+pub(crate) struct Report {
     facts: Vec<(&'static str, Value)>,
     tables: Vec<(&'static str, Table)>,
 }
 
 impl Report {
     /// Adds a fact.
-    pub fn fact(&mut self, name: &'static str, value: impl Into<Value>) {
+    pub(crate) fn fact(&mut self, name: &'static str, value: impl Into<Value>) {
         self.facts.push((name, value.into()));
     }
 
     /// Adds a table, after the facts.
-    pub fn table(&mut self, name: &'static str, table: Table) {
+    pub(crate) fn table(&mut self, name: &'static str, table: Table) {
         self.tables.push((name, table));
     }
 
     /// Prints several items to standard output; in JSON an array.
-    pub fn show_all(reports: Vec<Report>, format: Format) -> io::Result<()> {
+    pub(crate) fn show_all(reports: Vec<Report>, format: Format) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match format {
             Format::Json => {
@@ -188,7 +188,7 @@ impl Report {
     }
 
     /// Prints it to standard output.
-    pub fn show(self, format: Format) -> io::Result<()> {
+    pub(crate) fn show(self, format: Format) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match format {
             Format::Table => self.write(&mut out)?,
@@ -229,7 +229,7 @@ fn write_json(out: &mut impl Write, value: &Value) -> io::Result<()> {
 }
 
 /// A value as text in one line. Escapes control characters, as names of groups or configurations may contain them.
-pub fn in_words(value: &Value) -> String {
+pub(crate) fn in_words(value: &Value) -> String {
     let text = match value {
         Value::Null => "-".to_owned(),
         Value::Bool(true) => "yes".to_owned(),

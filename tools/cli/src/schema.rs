@@ -113,7 +113,7 @@ fn reference(text: &str) -> Result<Reference, String> {
 }
 
 /// A schema in the language `kind`, or else in the one that the name of its file shows.
-pub fn candidate(text: String, kind: Option<&str>, file: Option<&Path>) -> SchemaCandidate {
+pub(crate) fn candidate(text: String, kind: Option<&str>, file: Option<&Path>) -> SchemaCandidate {
     let extension = file.and_then(Path::extension);
     let extension = extension.map(std::ffi::OsStr::to_ascii_lowercase);
     let reported = match extension.as_ref().and_then(|extension| extension.to_str()) {
@@ -138,7 +138,7 @@ impl From<RegistryError> for Failure {
 ///
 /// # Errors
 /// If the registry or the cluster refuses the request.
-pub async fn run(arguments: Schema) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Schema) -> Result<(), Failure> {
     let schemas = Schemas::of(Options {
         bootstrap: arguments.connection.bootstrap().to_owned(),
         dial: arguments.connection.dial()?,

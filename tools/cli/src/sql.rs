@@ -81,7 +81,7 @@ pub struct Sql {
 ///
 /// # Errors
 /// The first statement that fails. In a shell, errors are only printed.
-pub async fn run(arguments: Sql) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Sql) -> Result<(), Failure> {
     let server = arguments.server.as_deref().unwrap_or(LOCAL_SERVER);
     let is_web = |url: &hyper::Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.path() == "/";
     let url = server.trim_end_matches('/').parse().ok().filter(is_web);

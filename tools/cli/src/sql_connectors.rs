@@ -8,7 +8,7 @@ use super::report::in_words;
 use super::{Format, Table};
 
 /// Prints a response; `None` if it is of another kind.
-pub fn show(response: &Value) -> Option<io::Result<()>> {
+pub(crate) fn show(response: &Value) -> Option<io::Result<()>> {
     let say = |message: String| writeln!(io::stdout(), "{message}");
     let kind = |one: &Value| json!(one["type"].as_str().unwrap_or("unknown").to_uppercase());
     Some(match response["@type"].as_str()? {
@@ -43,7 +43,7 @@ pub fn show(response: &Value) -> Option<io::Result<()>> {
     })
 }
 
-pub fn table<const N: usize>(
+pub(crate) fn table<const N: usize>(
     titles: [&str; N],
     list: &Value,
     row: impl Fn(&Value) -> [Value; N],

@@ -6,14 +6,15 @@ use rustyline::completion::Completer;
 use serde_json::Value;
 
 /// The statements whose responses have all names.
-pub const LIST_NAMES: &str = "SHOW FUNCTIONS; SHOW STREAMS EXTENDED; SHOW TABLES EXTENDED; SHOW QUERIES;";
+pub(crate) const LIST_NAMES: &str =
+    "SHOW FUNCTIONS; SHOW STREAMS EXTENDED; SHOW TABLES EXTENDED; SHOW QUERIES;";
 
 /// The words that Tab completes.
-pub struct Completions(BTreeSet<String>);
+pub(crate) struct Completions(BTreeSet<String>);
 
 impl Completions {
     /// Keywords, and the names in the responses to [`LIST_NAMES`].
-    pub fn new(responses: &Value) -> Completions {
+    pub(crate) fn new(responses: &Value) -> Completions {
         let mut words: BTreeSet<_> = klamm_sql::keywords().map(str::to_owned).collect();
         let mut waiting = vec![responses];
         while let Some(value) = waiting.pop() {
@@ -71,7 +72,7 @@ impl rustyline::validate::Validator for Completions {}
 impl rustyline::Helper for Completions {}
 
 /// An error message; if it names a position in the statement, with that line and a mark under the word.
-pub fn with_error_marker(message: &str, statement: &str) -> String {
+pub(crate) fn with_error_marker(message: &str, statement: &str) -> String {
     let marked = || {
         let (line, rest) = match message.strip_prefix("line ") {
             Some(rest) => rest.split_once(':')?,
@@ -98,7 +99,7 @@ pub fn with_error_marker(message: &str, statement: &str) -> String {
 }
 
 /// The error of a statement that begins in a line of a script, with the script's line instead of the statement's.
-pub fn in_script(message: &str, first_line: u32) -> String {
+pub(crate) fn in_script(message: &str, first_line: u32) -> String {
     let moved = || {
         let (word, end) = if message.starts_with("line ") {
             ("line ", ':')

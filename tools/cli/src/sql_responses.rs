@@ -9,7 +9,7 @@ use super::sql_connectors::{self, table};
 use super::{Format, Table};
 
 /// Prints a response. One of an unknown kind is printed as JSON.
-pub fn show(response: &Value) -> io::Result<()> {
+pub(crate) fn show(response: &Value) -> io::Result<()> {
     for warning in items(&response["warnings"]) {
         eprintln!("warning: {}", in_words(&warning["message"]));
     }

@@ -4,7 +4,7 @@
 const WIDTH_MAX: usize = 40;
 
 #[derive(Default)]
-pub struct RowTable {
+pub(crate) struct RowTable {
     widths: Vec<usize>,
     /// Whether the first lines have fixed the widths.
     is_fixed: bool,
@@ -14,7 +14,7 @@ pub struct RowTable {
 impl RowTable {
     /// A table for a push query with columns of these types. Its rows keep coming, so its columns leave room for them and
     /// never move. A value that is too wide continues on the next line.
-    pub fn endless<'a>(types: impl Iterator<Item = &'a str>) -> RowTable {
+    pub(crate) fn endless<'a>(types: impl Iterator<Item = &'a str>) -> RowTable {
         let width = |ty| match ty {
             "BOOLEAN" | "INTEGER" | "DATE" | "TIME" => 12,
             _ => 24,
@@ -26,7 +26,7 @@ impl RowTable {
         }
     }
 
-    pub fn lines(&mut self, rows: &[Vec<String>]) -> String {
+    pub(crate) fn lines(&mut self, rows: &[Vec<String>]) -> String {
         for row in rows.iter().filter(|_| !self.is_fixed) {
             self.widths.resize(self.widths.len().max(row.len()), 0);
             for (value, width) in row.iter().zip(&mut self.widths) {

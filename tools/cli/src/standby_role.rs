@@ -5,11 +5,11 @@ use klamm_client::admin::ConfigResource;
 use klamm_protocol::Str;
 use klamm_protocol::standby::{DRILL, DrillMode, STANDBY};
 
-pub async fn is_standby(admin: &Admin) -> bool {
+pub(crate) async fn is_standby(admin: &Admin) -> bool {
     has_setting(admin, STANDBY, &["true"]).await
 }
 
-pub async fn has_drill(admin: &Admin) -> bool {
+pub(crate) async fn has_drill(admin: &Admin) -> bool {
     let modes = [DrillMode::Preparing, DrillMode::Open, DrillMode::Discarding].map(DrillMode::as_str);
     has_setting(admin, DRILL, &modes).await
 }

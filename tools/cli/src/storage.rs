@@ -54,7 +54,7 @@ enum Action {
 ///
 /// # Errors
 /// If the cluster refuses the request, makes no backup in time, or has a backup that is not whole.
-pub async fn run(arguments: Storage) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Storage) -> Result<(), Failure> {
     let cluster = arguments.connection.cluster().await?;
     let state = match arguments.action {
         None => cluster.retrying(|| ask(&cluster, backup::DESCRIBE)).await?,

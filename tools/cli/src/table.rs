@@ -64,7 +64,7 @@ enum Action {
 ///
 /// # Errors
 /// If the cluster refuses the request, the table is not up to date in time, or it differs from its source.
-pub async fn run(arguments: Table) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Table) -> Result<(), Failure> {
     let cluster = arguments.connection.cluster().await?;
     let mut admin = Admin::new(cluster.clone());
     let format = arguments.output.format;

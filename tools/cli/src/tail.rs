@@ -17,7 +17,7 @@ const WAIT: Duration = Duration::from_millis(10);
 const GROWTH: i64 = 4;
 
 /// The offset in each partition from which a consumer with these options gets `count` of the present records.
-pub async fn starts(
+pub(crate) async fn starts(
     cluster: &Cluster,
     options: ConsumerOptions,
     topic_partitions: &BTreeSet<TopicPartition>,
@@ -89,7 +89,7 @@ async fn last_offsets(
 }
 
 /// Stops fetching the partitions that have reached these ends, or an open transaction. Returns whether all have.
-pub fn pause_finished(consumer: &mut Consumer, ends: &BTreeMap<TopicPartition, i64>) -> bool {
+pub(crate) fn pause_finished(consumer: &mut Consumer, ends: &BTreeMap<TopicPartition, i64>) -> bool {
     let positions = consumer.positions();
     let mut are_all_finished = true;
     for (topic_partition, end) in ends {

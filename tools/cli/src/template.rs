@@ -8,7 +8,7 @@ use crate::binary::Encoding;
 use crate::timestamps;
 
 /// The help text of `--template`.
-pub const HELP: &str = r"The text for each record, such as '%o %k=%v\n'.
+pub(crate) const HELP: &str = r"The text for each record, such as '%o %k=%v\n'.
 
 %t topic, %p partition, %o offset, %k key, %v or %s value, %h headers as NAME=VALUE,...
 %K, %V or %S: the length of key or value, -1 for none; %R the value's length in four bytes
@@ -18,7 +18,7 @@ pub const HELP: &str = r"The text for each record, such as '%o %k=%v\n'.
 
 /// Text with the fields of a record in it.
 #[derive(Clone, Debug)]
-pub struct Template(Vec<TemplateToken>);
+pub(crate) struct Template(Vec<TemplateToken>);
 
 #[derive(Clone, Debug)]
 enum TemplateToken {
@@ -38,7 +38,7 @@ enum TemplateToken {
 
 impl Template {
     /// The value and a line end; with a separator, the key before them.
-    pub fn plain(separator: Option<&str>) -> Template {
+    pub(crate) fn plain(separator: Option<&str>) -> Template {
         let key = separator.map(|text| {
             [
                 TemplateToken::Key(Encoding::Plain),
@@ -54,7 +54,7 @@ impl Template {
 
     /// # Errors
     /// The first field or escape that is unknown.
-    pub fn parse(mut text: &str) -> Result<Template, String> {
+    pub(crate) fn parse(mut text: &str) -> Result<Template, String> {
         let mut tokens = Vec::new();
         while let Some(at) = text.find(['%', '\\']) {
             let (before, rest) = text.split_at(at);
@@ -72,7 +72,7 @@ impl Template {
     }
 
     /// Appends a record. `null` stands for a missing key or value.
-    pub fn write(&self, record: &ConsumedRecord, null: &str, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) fn write(&self, record: &ConsumedRecord, null: &str, out: &mut Vec<u8>) -> io::Result<()> {
         let put = |encoding: &Encoding, bytes: Option<&[u8]>, out: &mut Vec<u8>| match bytes {
             Some(bytes) => encoding.write(bytes, out),
             None => out.extend_from_slice(null.as_bytes()),
@@ -148,7 +148,7 @@ fn field(letter: char, rest: &mut &str) -> Result<TemplateToken, String> {
 ///
 /// # Errors
 /// If the result is not UTF-8.
-pub fn separator(mut text: &str) -> Result<String, String> {
+pub(crate) fn separator(mut text: &str) -> Result<String, String> {
     let mut bytes = Vec::new();
     while let Some((before, after)) = text.split_once('\\') {
         let mut letters = after.chars();

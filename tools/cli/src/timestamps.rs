@@ -34,7 +34,7 @@ pub fn iso(ms: i64) -> String {
 }
 
 /// How long ago a time was, in the largest fitting unit.
-pub fn ago(ms: i64) -> String {
+pub(crate) fn ago(ms: i64) -> String {
     since(ms, unix_ms())
 }
 

@@ -47,7 +47,7 @@ enum Action {
 ///
 /// # Errors
 /// If a file cannot be written, or exists already.
-pub async fn run(arguments: Tls) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Tls) -> Result<(), Failure> {
     let Action::New {
         dir,
         hosts,

@@ -65,7 +65,7 @@ const CLEAR: &[u8] = b"\x1b[H\x1b[J";
 ///
 /// # Errors
 /// If no broker responds. With `--iterations`, also if an update lacks a broker.
-pub async fn run(arguments: Top) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Top) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let user = arguments.user.as_deref().map(|user| {
         let (name, password) = user.split_once(':').unwrap_or((user, ""));

@@ -148,7 +148,7 @@ struct Trim {
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: Topic) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Topic) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
     match arguments.action {

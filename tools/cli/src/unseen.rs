@@ -27,12 +27,12 @@ const NAMES_MAX: usize = 10;
 pub(crate) struct Unseen(BTreeMap<String, BTreeSet<String>>);
 
 impl Unseen {
-    pub fn add(&mut self, name: impl Into<String>, cause: impl ToString) {
+    pub(crate) fn add(&mut self, name: impl Into<String>, cause: impl ToString) {
         self.0.entry(cause.to_string()).or_default().insert(name.into());
     }
 
     /// Adds partitions for which no leader has responded.
-    pub async fn add_partitions(&mut self, admin: &Admin, partitions: BTreeSet<TopicPartition>) {
+    pub(crate) async fn add_partitions(&mut self, admin: &Admin, partitions: BTreeSet<TopicPartition>) {
         if partitions.is_empty() {
             return;
         }
@@ -55,7 +55,7 @@ impl Unseen {
 
     /// Returns the partitions whose leaders respond, and adds the others. It waits as long as the client retries, as a
     /// leader may be changing. The client's metadata must have their topics.
-    pub async fn keep_available(
+    pub(crate) async fn keep_available(
         &mut self,
         admin: &Admin,
         mut missing: BTreeSet<TopicPartition>,
@@ -79,12 +79,12 @@ impl Unseen {
         available
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Fails with one line for each cause, if there is any.
-    pub fn check(self) -> Result<(), Failure> {
+    pub(crate) fn check(self) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());
         }
@@ -101,7 +101,7 @@ impl Unseen {
     }
 
     /// Like [`Unseen::check`], for a command that may have another failure too.
-    pub fn check_after(self, result: Result<(), Failure>) -> Result<(), Failure> {
+    pub(crate) fn check_after(self, result: Result<(), Failure>) -> Result<(), Failure> {
         match (result, self.check()) {
             (Err(first), Err(unseen)) => Err(Failure::Message(format!(
                 "{}\n{}",
@@ -129,7 +129,7 @@ impl StallTimer {
     /// Longer than the election of new leaders after a broker's crash.
     const STALL_MAX: Duration = Duration::from_secs(60);
 
-    pub fn new() -> StallTimer {
+    pub(crate) fn new() -> StallTimer {
         StallTimer {
             positions: BTreeMap::new(),
             moved_at: Instant::now(),
@@ -138,7 +138,7 @@ impl StallTimer {
 
     /// Takes the consumer's positions after a poll. A group member has none while it waits for its assignment, which
     /// is no stall.
-    pub fn has_stalled(&mut self, positions: &BTreeMap<TopicPartition, i64>, now: Instant) -> bool {
+    pub(crate) fn has_stalled(&mut self, positions: &BTreeMap<TopicPartition, i64>, now: Instant) -> bool {
         if positions.is_empty() || *positions != self.positions {
             self.positions.clone_from(positions);
             self.moved_at = now;

@@ -45,7 +45,7 @@ const HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 ///
 /// # Errors
 /// If the cluster refuses the request.
-pub async fn run(arguments: User) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: User) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     match arguments.action {
         Action::List => {}

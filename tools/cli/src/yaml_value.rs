@@ -11,7 +11,7 @@ use serde_json::Value;
 use serde_saphyr::Spanned;
 
 /// How users' files are parsed.
-pub fn parser_options() -> serde_saphyr::Options {
+pub(crate) fn parser_options() -> serde_saphyr::Options {
     // As in YAML 1.2, the country `NO` is no boolean.
     let mut options = serde_saphyr::options! { strict_booleans: true, leading_zero_numbers_as_strings: true };
     // Templates often write `partitions: "3"`.
@@ -28,7 +28,7 @@ pub fn parser_options() -> serde_saphyr::Options {
 
 /// Any value. It needs the text of its file to become JSON.
 #[derive(Debug, Default)]
-pub struct YamlValue {
+pub(crate) struct YamlValue {
     content: Content,
     /// Its bytes in the file.
     span: Option<Range<usize>>,
@@ -52,7 +52,7 @@ impl Default for Content {
 
 impl YamlValue {
     /// The value in JSON. A number that JSON would spell in another way, such as `+41` or `0x1F`, is a text.
-    pub fn json(&self, file: &str) -> String {
+    pub(crate) fn json(&self, file: &str) -> String {
         match &self.content {
             Content::Plain(json) => json.clone(),
             Content::Number(read) => {
@@ -80,7 +80,7 @@ impl YamlValue {
 
     /// The value with its numbers as the parser has read them, so `0x1F` is 31. An integer beyond 64 bits is rounded.
     #[cfg(feature = "registry")]
-    pub fn parsed(&self) -> Value {
+    pub(crate) fn parsed(&self) -> Value {
         match &self.content {
             Content::Plain(json) | Content::Number(json) => serde_json::from_str(json).unwrap_or_default(),
             Content::List(all) => all.iter().map(YamlValue::parsed).collect(),
@@ -89,7 +89,7 @@ impl YamlValue {
     }
 
     /// `None` unless the value is a mapping.
-    pub fn members(&self) -> Option<&BTreeMap<String, YamlValue>> {
+    pub(crate) fn members(&self) -> Option<&BTreeMap<String, YamlValue>> {
         match &self.content {
             Content::Members(members) => Some(members),
             _ => None,
@@ -97,13 +97,13 @@ impl YamlValue {
     }
 
     /// Text as it is, and any other value as JSON.
-    pub fn text(&self, file: &str) -> String {
+    pub(crate) fn text(&self, file: &str) -> String {
         let json = self.json(file);
         serde_json::from_str(&json).unwrap_or(json)
     }
 
     /// The same for a setting, which may be null.
-    pub fn setting(&self, file: &str) -> Value {
+    pub(crate) fn setting(&self, file: &str) -> Value {
         match &self.content {
             Content::Number(_) => self.text(file).into(),
             _ => serde_json::from_str(&self.json(file)).unwrap_or_default(),

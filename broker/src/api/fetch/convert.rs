@@ -74,7 +74,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the records that the job has converted.
-    pub fn converted(mut self, fetch: Fetch, results: Vec<(usize, Converted)>) -> NextAction<Fetch> {
+    pub(crate) fn converted(mut self, fetch: Fetch, results: Vec<(usize, Converted)>) -> NextAction<Fetch> {
         let Fetch::Converting(mut call, mut outcomes) = fetch else {
             return NextAction::Wait(fetch);
         };

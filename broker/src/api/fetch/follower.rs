@@ -26,7 +26,7 @@ pub(super) struct ReplicaClaim {
 }
 
 impl ReplicaClaim {
-    pub fn of(request: &FetchRequest) -> Option<ReplicaClaim> {
+    pub(crate) fn of(request: &FetchRequest) -> Option<ReplicaClaim> {
         let state = &request.replica_state;
         (state.replica_id >= 0).then_some(ReplicaClaim {
             id: BrokerId(state.replica_id),
@@ -37,7 +37,7 @@ impl ReplicaClaim {
     /// Whether the sender has no replica of a partition, according to this broker's metadata. The sender may have
     /// learned of a reassignment first. Until the leader has too, compaction keeps no tombstones for the sender, so it
     /// must not copy records that those tombstones delete.
-    pub fn is_unassigned(self, cx: &Context, key: LogKey) -> bool {
+    pub(crate) fn is_unassigned(self, cx: &Context, key: LogKey) -> bool {
         let state = cx.partition_state(key.topic_id, key.partition);
         // The leader may not know of its registration either.
         let is_broker =

@@ -162,7 +162,7 @@ pub(crate) struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    pub fn begin(mut self, request: &FetchRequest, role: FetchRole) -> NextAction<Fetch> {
+    pub(crate) fn begin(mut self, request: &FetchRequest, role: FetchRole) -> NextAction<Fetch> {
         let follower = follower(self.cx, request);
         // A follower may know topics that this broker has not heard of yet.
         if follower.is_none() && is_excessive(self.cx, role.entries) {
@@ -324,7 +324,7 @@ impl Handler<'_> {
 
     /// Continues the request after a wait: the logs are open, enough bytes arrived, the time is over, or a partition is
     /// gone.
-    pub fn resume(mut self, fetch: Fetch) -> NextAction<Fetch> {
+    pub(crate) fn resume(mut self, fetch: Fetch) -> NextAction<Fetch> {
         match fetch {
             Fetch::Opening(call, peeking) => self.opened(call, peeking),
             Fetch::Peeked(call, peeking) => self.peek(call, peeking),

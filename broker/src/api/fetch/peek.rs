@@ -33,7 +33,7 @@ pub(crate) struct PeekState {
 }
 
 impl PeekState {
-    pub fn new(opened: AcceptedFetch, is_home: bool) -> Box<PeekState> {
+    pub(crate) fn new(opened: AcceptedFetch, is_home: bool) -> Box<PeekState> {
         Box::new(PeekState {
             opened,
             is_home,
@@ -155,7 +155,7 @@ impl Handler<'_> {
 
     /// Responds to a part that has peeked, within its share of the request's bytes. It reads its partitions again only
     /// if the peek is out of date.
-    pub fn read_share(mut self, fetch: Fetch, share: ReadShare) -> NextAction<Fetch> {
+    pub(crate) fn read_share(mut self, fetch: Fetch, share: ReadShare) -> NextAction<Fetch> {
         let Fetch::Peeked(mut call, peeking) = fetch else {
             return NextAction::Wait(fetch);
         };

@@ -12,7 +12,7 @@ use crate::gate::RequestContext;
 
 impl Handler<'_> {
     /// Records the offsets up to which a follower has written.
-    pub fn acknowledge(mut self, request: &FetchRequest) {
+    pub(crate) fn acknowledge(mut self, request: &FetchRequest) {
         let connection = self.caller.id.connection;
         if request.max_wait_ms == 0 {
             self.replicas.wake_fetches_of(connection);

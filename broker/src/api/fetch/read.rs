@@ -215,7 +215,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the records that a job has read from the disk.
-    pub fn read_from_disk(
+    pub(crate) fn read_from_disk(
         mut self,
         fetch: Fetch,
         results: Vec<Result<FetchedBatches, ReadFailure>>,

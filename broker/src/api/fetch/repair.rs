@@ -37,7 +37,7 @@ pub(crate) struct RepairRead(LogKey, PartitionData);
 
 impl RepairFetch {
     /// `None` for any other Fetch, and if the sender is not a registered replica with the rights of a broker.
-    pub fn of(cx: &Context, caller: &Caller, request: &FetchRequest) -> Option<RepairFetch> {
+    pub(crate) fn of(cx: &Context, caller: &Caller, request: &FetchRequest) -> Option<RepairFetch> {
         let [topic] = &request.topics[..] else { return None };
         let requested = topic.partitions.first();
         let requested = requested
@@ -59,7 +59,12 @@ impl RepairFetch {
         })
     }
 
-    pub fn begin(self, cx: &mut Context, replicas: &mut Replicas, caller: &Caller) -> NextAction<RepairRead> {
+    pub(crate) fn begin(
+        self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        caller: &Caller,
+    ) -> NextAction<RepairRead> {
         let RepairFetch {
             sender,
             key,
@@ -113,7 +118,7 @@ impl RepairFetch {
 
 impl RepairRead {
     /// The response with these records; without any, it says that the log cannot be read now.
-    pub fn read(self, records: Option<Records>) -> FetchResponse {
+    pub(crate) fn read(self, records: Option<Records>) -> FetchResponse {
         let RepairRead(key, mut data) = self;
         data.partition_index = key.partition;
         if records.is_none() {

@@ -32,7 +32,7 @@ pub(crate) struct RepeatedFetches {
 }
 
 impl RepeatedFetches {
-    pub fn remove(&mut self, connection: ConnectionId) -> Option<Box<RepeatedFetch>> {
+    pub(crate) fn remove(&mut self, connection: ConnectionId) -> Option<Box<RepeatedFetch>> {
         let fetch = self.by_connection.remove(&connection)?;
         self.partition_count -= fetch.keys.len();
         Some(fetch)

@@ -49,7 +49,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the aborted transactions that the job has found.
-    pub fn found_aborted(
+    pub(crate) fn found_aborted(
         mut self,
         fetch: Fetch,
         results: Vec<Result<Vec<AbortedTransaction>, ReadFailure>>,

@@ -71,7 +71,7 @@ pub(crate) struct RequestedPartition {
 
 impl RequestedPartition {
     /// The partition, as the client names it.
-    pub fn name(&self) -> (&TopicRef, i32) {
+    pub(crate) fn name(&self) -> (&TopicRef, i32) {
         (&self.topic, self.partition)
     }
 }
@@ -125,7 +125,7 @@ pub(crate) enum FetchContext {
 
 impl FetchContext {
     /// The id of its session; 0 without one.
-    pub fn session(self) -> i32 {
+    pub(crate) fn session(self) -> i32 {
         match self {
             FetchContext::Sessionless => 0,
             FetchContext::Begun(session) | FetchContext::Incremental { session, .. } => session,
@@ -213,7 +213,12 @@ pub(crate) struct FetchSessions {
 }
 
 impl FetchSessions {
-    pub fn new(max_sessions: usize, shard: ShardId, sharding: Sharding, memory: &MemoryLedger) -> Self {
+    pub(crate) fn new(
+        max_sessions: usize,
+        shard: ShardId,
+        sharding: Sharding,
+        memory: &MemoryLedger,
+    ) -> Self {
         let quota = memory.new_quota(MemoryShare::FetchSessions, MAX_PARTITIONS, PARTITION_BYTES);
         FetchSessions {
             shard,
@@ -235,7 +240,7 @@ impl FetchSessions {
     /// # Errors
     /// FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH and FETCH_SESSION_TOPIC_ID_ERROR. After each of them,
     /// the client sends a full request.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         id: i32,
         epoch: i32,
@@ -274,7 +279,7 @@ impl FetchSessions {
 
     /// Begins a session with this id, for a request in this epoch. It replaces what is left of an earlier one.
     #[cold]
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         id: i32,
         epoch: i32,
@@ -388,7 +393,7 @@ impl FetchSessions {
     }
 
     /// Accepts the epoch that the home shard has checked. This shard was left out of the requests while it was idle.
-    pub fn skip_to(&mut self, id: i32, epoch: i32) {
+    pub(crate) fn skip_to(&mut self, id: i32, epoch: i32) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.epoch = epoch;
         }
@@ -396,7 +401,7 @@ impl FetchSessions {
 
     /// If the client has everything of these partitions, and a response would name none of them: records that, so that
     /// they are not read again before they change. Returns whether it is so.
-    pub fn settle(&mut self, id: i32, summaries: &[(TopicRef, i32, PartitionSummary)]) -> bool {
+    pub(crate) fn settle(&mut self, id: i32, summaries: &[(TopicRef, i32, PartitionSummary)]) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else {
             return false;
         };
@@ -414,12 +419,12 @@ impl FetchSessions {
     }
 
     /// The home shard of the session with this id.
-    pub fn home_of(&self, id: i32) -> ShardSet {
+    pub(crate) fn home_of(&self, id: i32) -> ShardSet {
         ShardSet::of(self.sharding.nth(id.unsigned_abs().into()))
     }
 
     /// The shards of a session whose home shard is this one.
-    pub fn shards_of(&self, id: i32) -> ShardSet {
+    pub(crate) fn shards_of(&self, id: i32) -> ShardSet {
         self.sessions
             .get(&id)
             .map(|session| session.shards)
@@ -427,7 +432,7 @@ impl FetchSessions {
     }
 
     /// Partitions of a session that have changed since its latest request: a waiting request reads them too.
-    pub fn changed_partitions(
+    pub(crate) fn changed_partitions(
         &mut self,
         context: FetchContext,
         lookup: &mut PartitionLookup<'_>,
@@ -442,14 +447,14 @@ impl FetchSessions {
     }
 
     /// Passes the partitions that were added to sessions, or removed, to the shard's replicas.
-    pub fn update_watches(&mut self, replicas: &mut ReplicaShard) {
+    pub(crate) fn update_watches(&mut self, replicas: &mut ReplicaShard) {
         for (session, key, remembers) in std::mem::take(&mut self.watches) {
             replicas.watch(session, key, remembers);
         }
     }
 
     /// The number of the latest change in [`RecentChanges`] that each session has seen.
-    pub fn seen(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn seen(&self) -> impl Iterator<Item = u64> {
         self.sessions.values().map(|session| session.seen)
     }
 
@@ -458,7 +463,7 @@ impl FetchSessions {
     /// # Errors
     /// FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH if the session was evicted or used by another request
     /// while this one waited.
-    pub fn select(
+    pub(crate) fn select(
         &mut self,
         context: FetchContext,
         summaries: &[(TopicRef, i32, PartitionSummary)],
@@ -519,19 +524,19 @@ impl FetchSessions {
     }
 
     /// Schedules the end of the sessions of a closed connection.
-    pub fn disconnect(&mut self, connection: ConnectionId, now_ms: u64) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId, now_ms: u64) {
         if self.first_of(connection).is_some() {
             self.orphaned.push_back((now_ms + ORPHAN_MS, connection));
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         earliest([self.orphaned.front().map(|(ends_ms, _)| *ends_ms), self.review_ms])
     }
 
     /// Ends the sessions whose connection has closed, and that no client has resumed. Also evicts unused ones if
     /// their memory is needed. A session that is in use ends with its next request then.
-    pub fn tick(&mut self, now_ms: u64) {
+    pub(crate) fn tick(&mut self, now_ms: u64) {
         if self.review_ms.take_if(|review_ms| *review_ms <= now_ms).is_some() {
             if !self.quota.admits(self.partitions) {
                 self.evict_for(0, false, now_ms);
@@ -551,7 +556,7 @@ impl FetchSessions {
     }
 
     /// Removes a session, if there is one with this id.
-    pub fn close(&mut self, id: i32) {
+    pub(crate) fn close(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
             self.by_connection.remove(&(session.connection, id));
             self.partitions -= session.order.len();

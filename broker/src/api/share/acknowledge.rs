@@ -37,7 +37,7 @@ pub(crate) struct AcknowledgeCall {
 
 impl Handler<'_> {
     /// Handles a ShareAcknowledge.
-    pub fn acknowledge(self, request: ShareAcknowledgeRequest) -> NextAction<ShareAcknowledge> {
+    pub(crate) fn acknowledge(self, request: ShareAcknowledgeRequest) -> NextAction<ShareAcknowledge> {
         let epoch = request.share_session_epoch;
         let member = match member_of(request.group_id, request.member_id) {
             Ok(member) => member,
@@ -92,7 +92,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request after a wait.
-    pub fn resume_acknowledge(self, request: ShareAcknowledge) -> NextAction<ShareAcknowledge> {
+    pub(crate) fn resume_acknowledge(self, request: ShareAcknowledge) -> NextAction<ShareAcknowledge> {
         match request {
             ShareAcknowledge::Opening(call) => self.apply(call),
             ShareAcknowledge::Storing(call) => self.respond(call),

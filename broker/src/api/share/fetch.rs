@@ -88,7 +88,7 @@ struct PartitionResponse {
 
 impl Handler<'_> {
     /// Handles a ShareFetch.
-    pub fn fetch(mut self, request: ShareFetchRequest) -> NextAction<ShareFetch> {
+    pub(crate) fn fetch(mut self, request: ShareFetchRequest) -> NextAction<ShareFetch> {
         let epoch = request.share_session_epoch;
         let partitions = || request.topics.iter().flat_map(|topic| &topic.partitions);
         let acknowledges = partitions().any(|partition| !partition.acknowledgement_batches.is_empty());
@@ -183,7 +183,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request after a wait.
-    pub fn resume_fetch(mut self, fetch: ShareFetch) -> NextAction<ShareFetch> {
+    pub(crate) fn resume_fetch(mut self, fetch: ShareFetch) -> NextAction<ShareFetch> {
         match fetch {
             ShareFetch::Opening(call) => self.apply_request_acknowledgements(call),
             ShareFetch::Storing(call) => self.stored(call),

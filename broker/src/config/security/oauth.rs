@@ -210,10 +210,12 @@ impl ListenerScope<'_> {
             Some(StoreSource::Text(text)) => provider.set_tls("ssl.truststore.certificates", text),
             None => {}
         }
-        let mut refresh = KeyRefresh::default();
-        refresh.interval_ms = oauth.refresh_ms;
-        refresh.retry_ms = oauth.retry_ms;
-        refresh.retry_ms_max = oauth.retry_max_ms;
+        let refresh = KeyRefresh {
+            interval_ms: oauth.refresh_ms,
+            retry_ms: oauth.retry_ms,
+            retry_ms_max: oauth.retry_max_ms,
+            ..KeyRefresh::default()
+        };
         let mut validation = TokenValidation {
             keys_url,
             provider,

@@ -4,7 +4,7 @@ use super::reason;
 use crate::config::setting::{Setting, boolean, int, int_or_null, list, long, string_or_null};
 
 /// Kafka's class for `replica.selector.class` that prefers a replica in the consumer's rack (KIP-392).
-pub const BY_RACK: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+pub(crate) const BY_RACK: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
 pub(super) const SETTINGS: &[Setting] = &[
     list("process.roles", "broker,controller")

@@ -17,8 +17,9 @@ mod topic;
 mod topics;
 mod transactions;
 
-use super::setting::Setting;
 pub(super) use cluster::BY_RACK;
+
+use super::setting::Setting;
 
 /// The broker's settings in sections, each with its title.
 pub const BROKER: &[(&str, &[Setting])] = &[
@@ -45,7 +46,7 @@ pub const GROUP: &[Setting] = group::SETTINGS;
 pub const CLIENT_METRICS: &[Setting] = client_metrics::SETTINGS;
 
 /// All of the broker's settings, section by section.
-pub fn broker_settings() -> impl Iterator<Item = &'static Setting> {
+pub(crate) fn broker_settings() -> impl Iterator<Item = &'static Setting> {
     BROKER.iter().flat_map(|(_, settings)| settings.iter())
 }
 
@@ -73,17 +74,17 @@ pub fn scoped_setting(name: &str) -> Option<&'static Setting> {
 }
 
 /// A topic's setting by its name.
-pub fn topic_setting(name: &str) -> Option<&'static Setting> {
+pub(crate) fn topic_setting(name: &str) -> Option<&'static Setting> {
     TOPIC.iter().find(|setting| setting.name == name)
 }
 
 /// A group's setting by its name.
-pub fn group_setting(name: &str) -> Option<&'static Setting> {
+pub(crate) fn group_setting(name: &str) -> Option<&'static Setting> {
     GROUP.iter().find(|setting| setting.name == name)
 }
 
 /// A setting of client metrics by its name.
-pub fn client_metrics_setting(name: &str) -> Option<&'static Setting> {
+pub(crate) fn client_metrics_setting(name: &str) -> Option<&'static Setting> {
     CLIENT_METRICS.iter().find(|setting| setting.name == name)
 }
 

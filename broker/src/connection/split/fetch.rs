@@ -260,12 +260,12 @@ fn divide(
 }
 
 impl SplitFetch {
-    pub fn sequence(&self) -> u64 {
+    pub(crate) fn sequence(&self) -> u64 {
         self.whole.id.sequence
     }
 
     /// Returns whether the request is done.
-    pub fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         shard: ShardId,
         reply: Reply,
@@ -342,7 +342,12 @@ impl SplitFetch {
     }
 
     /// An idle shard has news.
-    pub fn on_changed(&mut self, shard: ShardId, idle: &mut IdleShards, steps: &mut Vec<SplitterStep>) {
+    pub(crate) fn on_changed(
+        &mut self,
+        shard: ShardId,
+        idle: &mut IdleShards,
+        steps: &mut Vec<SplitterStep>,
+    ) {
         if !idle.shards().has(shard) {
             return self.changed.insert(shard);
         }

@@ -32,7 +32,7 @@ pub(super) struct IdleScope {
 }
 
 impl IdleScope {
-    pub fn of(request: &FetchRequest, version: i16, metadata_index: u64) -> IdleScope {
+    pub(crate) fn of(request: &FetchRequest, version: i16, metadata_index: u64) -> IdleScope {
         IdleScope {
             session: (request.session_id, request.session_epoch),
             version,
@@ -59,16 +59,16 @@ pub(super) struct IdleShards {
 }
 
 impl IdleShards {
-    pub fn shards(&self) -> ShardSet {
+    pub(crate) fn shards(&self) -> ShardSet {
         self.shards
     }
 
-    pub fn partitions(&self, shard: ShardId) -> &[IdlePartition] {
+    pub(crate) fn partitions(&self, shard: ShardId) -> &[IdlePartition] {
         self.partitions.get(shard.index()).map_or(&[], Vec::as_slice)
     }
 
     /// Keeps the shards that are still idle for a new request. `parts` has its partitions by shard.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         request: &FetchRequest,
         scope: IdleScope,
@@ -91,15 +91,15 @@ impl IdleShards {
         self.forget_changed();
     }
 
-    pub fn insert(&mut self, shard: ShardId) {
+    pub(crate) fn insert(&mut self, shard: ShardId) {
         self.shards.insert(shard);
     }
 
-    pub fn remove(&mut self, shard: ShardId) {
+    pub(crate) fn remove(&mut self, shard: ShardId) {
         self.shards = self.shards.without(ShardSet::of(shard));
     }
 
-    pub fn set_partitions(&mut self, shard: ShardId, partitions: Vec<IdlePartition>) {
+    pub(crate) fn set_partitions(&mut self, shard: ShardId, partitions: Vec<IdlePartition>) {
         if !partitions.is_empty() {
             let count = self.partitions.len().max(shard.index() + 1);
             self.partitions.resize_with(count, Vec::new);
@@ -108,7 +108,7 @@ impl IdleShards {
     }
 
     /// The part of the request that a shard was idle for.
-    pub fn topics(&self, shard: ShardId) -> Vec<FetchTopic> {
+    pub(crate) fn topics(&self, shard: ShardId) -> Vec<FetchTopic> {
         let topics = self.partitions(shard).chunk_by(|a, b| a.topic == b.topic);
         let topic = |partitions: &[IdlePartition]| FetchTopic {
             topic: partitions[0].topic.0.clone(),
@@ -119,7 +119,7 @@ impl IdleShards {
     }
 
     /// Frees the partitions of shards that are no longer idle. The shards bound how many the idle ones have.
-    pub fn forget_changed(&mut self) {
+    pub(crate) fn forget_changed(&mut self) {
         let mut idle = self.shards.iter().map(ShardId::index).peekable();
         for (index, partitions) in self.partitions.iter_mut().enumerate() {
             if idle.next_if_eq(&index).is_none() {
@@ -129,7 +129,7 @@ impl IdleShards {
     }
 
     /// The session has accepted a request, so the next one has the next epoch.
-    pub fn advance_session(&mut self) {
+    pub(crate) fn advance_session(&mut self) {
         self.scope.session.1 = self.scope.session.1.wrapping_add(1);
     }
 }

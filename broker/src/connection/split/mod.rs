@@ -260,7 +260,7 @@ impl Splitter {
     }
 
     /// Takes a shard's reply about the request with this sequence.
-    pub fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         sequence: u64,
         shard: ShardId,

@@ -84,7 +84,7 @@ pub(super) fn split(
 
 impl SplitProduce {
     /// Returns whether the request is done.
-    pub fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         sequence: u64,
         shard: ShardId,

@@ -99,7 +99,7 @@ impl Shard {
     }
 
     /// Whether the control plane has borrowed the partitions.
-    pub fn is_lent(&self) -> bool {
+    pub(crate) fn is_lent(&self) -> bool {
         self.replicas.is_none()
     }
 

@@ -39,7 +39,7 @@ pub(super) struct PendingRequests {
 }
 
 impl PendingRequests {
-    pub fn first_unappended(&self, connection: ConnectionId) -> Option<RequestId> {
+    pub(crate) fn first_unappended(&self, connection: ConnectionId) -> Option<RequestId> {
         self.unappended.range(connection.requests()).next().copied()
     }
 }
@@ -53,7 +53,7 @@ pub(super) struct ShardHandler<'a> {
 }
 
 impl ShardHandler<'_> {
-    pub fn on_message(&mut self, message: ShardMessage) {
+    pub(crate) fn on_message(&mut self, message: ShardMessage) {
         let id = message.id.in_shard(self.replicas.id());
         match message.command {
             ShardCommand::Begin(begin) => self.begin(id, begin),
@@ -120,7 +120,7 @@ impl ShardHandler<'_> {
     }
 
     /// A connection is gone: drops its requests.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         let requests = &mut *self.requests;
         (requests.produces.extract_if(connection.requests(), |_, _| true)).for_each(drop);
         (requests.unappended.extract_if(connection.requests(), |_| true)).for_each(drop);
@@ -132,7 +132,7 @@ impl ShardHandler<'_> {
     }
 
     /// Resumes the requests whose wait is over.
-    pub fn resume_woken(&mut self) {
+    pub(crate) fn resume_woken(&mut self) {
         while let Some(wake) = self.replicas.take_wake() {
             match wake {
                 RequestWakeup::Settled(id, failed) => match self.requests.produces.remove(&id) {
@@ -162,7 +162,7 @@ impl ShardHandler<'_> {
         }
     }
 
-    pub fn on_job(&mut self, done: JobDone) {
+    pub(crate) fn on_job(&mut self, done: JobDone) {
         let id = done.request().expect("the jobs of a shard are for its requests");
         match done {
             JobDone::Read(done) => {

@@ -20,12 +20,12 @@ pub(in crate::control_plane) struct StopDelay {
 
 impl StopDelay {
     /// Notes that a producer has used this broker as a coordinator of its transaction.
-    pub fn on_transaction(&mut self, now_ms: u64) {
+    pub(crate) fn on_transaction(&mut self, now_ms: u64) {
         self.latest_transaction_ms = Some(now_ms);
     }
 
     /// Called when the broker asks the controller to move its partitions.
-    pub fn begin(&mut self, now_ms: u64) {
+    pub(crate) fn begin(&mut self, now_ms: u64) {
         let is_needed = self
             .latest_transaction_ms
             .is_some_and(|latest_ms| now_ms < latest_ms + RECENT_MS);
@@ -33,12 +33,12 @@ impl StopDelay {
     }
 
     /// Called when the broker closes its logs.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.until_ms = None;
     }
 
     /// Whether the partitions have moved, and the broker must not ask to be fenced yet.
-    pub fn is_waiting(&self, cx: &Context) -> bool {
+    pub(crate) fn is_waiting(&self, cx: &Context) -> bool {
         self.until_ms.is_some_and(|until_ms| cx.now.elapsed_ms < until_ms)
             && cx.image.broker(cx.broker()).is_some_and(|own| own.stopping)
     }

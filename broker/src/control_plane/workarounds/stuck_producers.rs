@@ -30,7 +30,13 @@ pub(in crate::control_plane) struct StuckProducers {
 
 impl StuckProducers {
     /// Notes an authorized request. `software` is the name of its client's library.
-    pub fn on_request(&mut self, now_ms: u64, connection: ConnectionId, software: &str, request: &Request) {
+    pub(crate) fn on_request(
+        &mut self,
+        now_ms: u64,
+        connection: ConnectionId,
+        software: &str,
+        request: &Request,
+    ) {
         if !is_librdkafka(software) {
             return;
         }
@@ -48,17 +54,17 @@ impl StuckProducers {
     }
 
     /// A connection is gone.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.working.remove(&connection);
         self.due_ms.remove(&connection);
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.poll_ms
     }
 
     /// Returns the connections to close.
-    pub fn take_due(&mut self, now_ms: u64) -> Vec<ConnectionId> {
+    pub(crate) fn take_due(&mut self, now_ms: u64) -> Vec<ConnectionId> {
         if self.poll_ms.is_none_or(|poll_ms| now_ms < poll_ms) {
             return Vec::new();
         }

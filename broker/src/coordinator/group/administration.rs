@@ -118,7 +118,7 @@ pub(super) struct ListFilter<'a> {
 }
 
 impl ListFilter<'_> {
-    pub fn new(names: &[Str]) -> ListFilter<'_> {
+    pub(crate) fn new(names: &[Str]) -> ListFilter<'_> {
         let cache = BTreeMap::new();
         ListFilter { names, cache }
     }

@@ -18,7 +18,7 @@ pub(super) struct JoinAttempt<'a> {
 }
 
 impl<'a> JoinAttempt<'a> {
-    pub fn from_request(request: &'a GroupRequest) -> Option<JoinAttempt<'a>> {
+    pub(crate) fn from_request(request: &'a GroupRequest) -> Option<JoinAttempt<'a>> {
         Some(match request {
             GroupRequest::JoinGroup(request) if request.member_id.is_empty() => JoinAttempt {
                 group_id: &request.group_id,
@@ -49,7 +49,7 @@ impl<'a> JoinAttempt<'a> {
     }
 
     /// The response to the request, if there is no memory for it.
-    pub fn into_refusal(
+    pub(crate) fn into_refusal(
         mut self,
         partition: &GroupPartition,
         memory: &GroupMemory,

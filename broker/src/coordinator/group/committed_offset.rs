@@ -22,20 +22,20 @@ pub(super) struct CommittedOffset {
 
 impl CommittedOffset {
     /// Its approximate memory in a map, whose nodes are about half full.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         2 * size_of::<CommittedOffset>() + self.metadata.len()
     }
 
     /// Whether it was committed for the topic with this id, not for a deleted one of the same name. Otherwise consumers
     /// of the new topic would skip records.
-    pub fn is_for(&self, topic_id: Option<Uuid>) -> bool {
+    pub(crate) fn is_for(&self, topic_id: Option<Uuid>) -> bool {
         self.topic_id.is_zero() || topic_id == Some(self.topic_id)
     }
 }
 
 /// Marks a committed offset whose records were not known to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnsyncedRecords {
+pub(crate) struct UnsyncedRecords {
     /// None of the records is from a later leader epoch.
     pub(crate) last_epoch: i32,
     /// The epoch with which a consumer can check them, while no leader can tell whether it has them. Only in memory.

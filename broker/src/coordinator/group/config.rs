@@ -5,7 +5,7 @@ use crate::config::{BrokerConfig, GroupTimes};
 
 /// Settings of the group coordinator, each with its name in Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupCoordinatorConfig {
+pub(crate) struct GroupCoordinatorConfig {
     /// Partitions of `__consumer_offsets`. This decides which of them stores a group, so it has to be the number that
     /// the topic was created with. `offsets.topic.num.partitions`.
     pub partitions: i32,
@@ -42,7 +42,7 @@ pub struct GroupCoordinatorConfig {
 
 /// Settings of streams groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamsConfig {
+pub(crate) struct StreamsConfig {
     /// Timeouts and intervals, as for consumer groups. `group.streams.session.timeout.ms` and others.
     pub times: GroupTimes,
     /// The most members that a group may have. `group.streams.max.size`.
@@ -67,7 +67,7 @@ impl Default for StreamsConfig {
 
 /// Settings of share groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShareConfig {
+pub(crate) struct ShareConfig {
     /// Timeouts and intervals, as for consumer groups. `group.share.session.timeout.ms` and others.
     pub times: GroupTimes,
     /// The most members that a group may have. `group.share.max.size`.
@@ -85,7 +85,7 @@ impl Default for ShareConfig {
 
 /// Settings of groups of the consumer protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumerConfig {
+pub(crate) struct ConsumerConfig {
     /// Timeouts and intervals of a group until its first request. From then on, the current configuration applies.
     /// `group.consumer.session.timeout.ms` and others.
     pub times: GroupTimes,
@@ -104,12 +104,12 @@ pub struct ConsumerConfig {
 
 impl ConsumerConfig {
     /// The assignor of members that do not choose one.
-    pub fn default_assignor(&self) -> Assignor {
+    pub(crate) fn default_assignor(&self) -> Assignor {
         self.assignors.first().copied().unwrap_or(Assignor::Uniform)
     }
 
     /// Whether members may choose an assignor.
-    pub fn knows_assignor(&self, name: &str) -> bool {
+    pub(crate) fn knows_assignor(&self, name: &str) -> bool {
         self.assignors.iter().any(|assignor| assignor.name() == name)
     }
 }
@@ -200,7 +200,7 @@ impl Default for GroupCoordinatorConfig {
 ///
 /// Kafka: `Utils.abs(groupId.hashCode()) % partitions`, with Java's hash over UTF-16 code units; the absolute value
 /// of the smallest number is 0 there.
-pub fn partition_of_key(group: &str, partitions: i32) -> i32 {
+pub(crate) fn partition_of_key(group: &str, partitions: i32) -> i32 {
     let hash = group.encode_utf16().fold(0i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))
     });

@@ -24,25 +24,33 @@ pub(super) struct GroupContext<'a> {
 
 impl GroupContext<'_> {
     /// Returns the record, unless it could not be encoded or is too large for a batch.
-    pub fn record_if_fits<E>(&self, record: Result<CoordinatorRecord, E>) -> Option<CoordinatorRecord> {
+    pub(crate) fn record_if_fits<E>(
+        &self,
+        record: Result<CoordinatorRecord, E>,
+    ) -> Option<CoordinatorRecord> {
         record
             .ok()
             .filter(|record| record.fits(self.config.batch_bytes_max))
     }
 
-    pub fn respond(&mut self, to: WaitingMember, response: GroupResponse) {
+    pub(crate) fn respond(&mut self, to: WaitingMember, response: GroupResponse) {
         self.outbox.reply(GroupReply::Whole(to, response));
     }
 
-    pub fn respond_to_join(&mut self, to: WaitingMember, response: JoinGroupResponse) {
+    pub(crate) fn respond_to_join(&mut self, to: WaitingMember, response: JoinGroupResponse) {
         self.respond(to, GroupResponse::JoinGroup(response));
     }
 
-    pub fn refuse_join(&mut self, to: WaitingMember, member_id: Str, error: ErrorCode) {
+    pub(crate) fn refuse_join(&mut self, to: WaitingMember, member_id: Str, error: ErrorCode) {
         self.respond_to_join(to, refused_join(member_id, error));
     }
 
-    pub fn respond_to_sync(&mut self, to: WaitingMember, error_code: ErrorCode, response: SyncGroupResponse) {
+    pub(crate) fn respond_to_sync(
+        &mut self,
+        to: WaitingMember,
+        error_code: ErrorCode,
+        response: SyncGroupResponse,
+    ) {
         self.respond(
             to,
             GroupResponse::SyncGroup(SyncGroupResponse {
@@ -52,7 +60,7 @@ impl GroupContext<'_> {
         );
     }
 
-    pub fn refuse_sync(&mut self, to: WaitingMember, error: ErrorCode) {
+    pub(crate) fn refuse_sync(&mut self, to: WaitingMember, error: ErrorCode) {
         self.respond_to_sync(to, error, SyncGroupResponse::default());
     }
 
@@ -61,13 +69,13 @@ impl GroupContext<'_> {
     }
 
     /// Sets a timer that fires after this time.
-    pub fn set(&mut self, timer: GroupTimer, after_ms: u64) {
+    pub(crate) fn set(&mut self, timer: GroupTimer, after_ms: u64) {
         let deadline_ms = self.deadline_ms(after_ms);
         self.timers.set(timer, deadline_ms);
     }
 
     /// Restarts a member's session timer.
-    pub fn renew_session(&mut self, group: &Str, member: &Str, timeout_ms: i32) {
+    pub(crate) fn renew_session(&mut self, group: &Str, member: &Str, timeout_ms: i32) {
         let (group, member) = (group.clone(), member.clone());
         self.set(
             GroupTimer::Session { group, member },
@@ -76,7 +84,7 @@ impl GroupContext<'_> {
     }
 
     /// Starts or cancels the timer within which a member has to revoke partitions or tasks.
-    pub fn set_revocation_timer(&mut self, group: &Str, member: &Str, timeout_ms: Option<i32>) {
+    pub(crate) fn set_revocation_timer(&mut self, group: &Str, member: &Str, timeout_ms: Option<i32>) {
         let (group, member) = (group.clone(), member.clone());
         let timer = GroupTimer::Revocation { group, member };
         match timeout_ms {
@@ -86,7 +94,7 @@ impl GroupContext<'_> {
     }
 
     /// Cancels the timers of a member that was removed.
-    pub fn remove_member_state(&mut self, group: &Str, member: &Str) {
+    pub(crate) fn remove_member_state(&mut self, group: &Str, member: &Str) {
         self.set_revocation_timer(group, member, None);
         let (group, member) = (group.clone(), member.clone());
         self.timers.cancel(&GroupTimer::Session { group, member });

@@ -34,7 +34,7 @@ pub(super) struct GroupEpochs {
 
 impl GroupEpochs {
     /// The epochs of a group whose assignment is up to date in `epoch`.
-    pub fn at(epoch: i32) -> GroupEpochs {
+    pub(crate) fn at(epoch: i32) -> GroupEpochs {
         GroupEpochs {
             group: epoch,
             assignment: epoch,
@@ -44,12 +44,12 @@ impl GroupEpochs {
     }
 
     /// Whether the assignment is out of date.
-    pub fn is_assignment_stale(&self) -> bool {
+    pub(crate) fn is_assignment_stale(&self) -> bool {
         self.group > self.assignment
     }
 
     /// Whether the assignment is old enough to be replaced.
-    pub fn may_assign(&self, times: &GroupTimes, cx: &GroupContext<'_>) -> bool {
+    pub(crate) fn may_assign(&self, times: &GroupTimes, cx: &GroupContext<'_>) -> bool {
         let age_ms = cx.now.unix_ms.saturating_sub(self.assigned_at_ms);
         let interval_ms = times.assignment_interval_ms.max(self.pause_ms);
         // The clock may have been set back.
@@ -57,7 +57,7 @@ impl GroupEpochs {
     }
 
     /// Whether a new assignment has to be made now.
-    pub fn is_due(&self, times: &GroupTimes, cx: &GroupContext<'_>) -> bool {
+    pub(crate) fn is_due(&self, times: &GroupTimes, cx: &GroupContext<'_>) -> bool {
         self.is_assignment_stale() && self.may_assign(times, cx)
     }
 
@@ -66,7 +66,7 @@ impl GroupEpochs {
     ///
     /// # Errors
     /// UNKNOWN_SERVER_ERROR: a target is too large to be stored.
-    pub fn assign(
+    pub(crate) fn assign(
         &mut self,
         group: &Str,
         memory: &mut MemoryAccount,
@@ -95,20 +95,20 @@ impl GroupEpochs {
 
     /// Lets the next assignment happen at once after a load, because a crash may have come between two records of an
     /// assignment.
-    pub fn on_loaded(&mut self) {
+    pub(crate) fn on_loaded(&mut self) {
         if self.is_assignment_stale() {
             self.assigned_at_ms = 0;
         }
     }
 
     /// Handles the departure of the last member: there is nothing to assign, and the next member need not wait.
-    pub fn on_empty(&mut self, memory: &mut MemoryAccount) {
+    pub(crate) fn on_empty(&mut self, memory: &mut MemoryAccount) {
         memory.release();
         (self.assignment, self.assigned_at_ms) = (self.group, 0);
     }
 
     /// Kafka's name for the state of a group whose members have these current assignments.
-    pub fn state_name<'a, K: 'a, V: 'a>(
+    pub(crate) fn state_name<'a, K: 'a, V: 'a>(
         &self,
         mut assignments: impl ExactSizeIterator<Item = &'a CurrentAssignment<K, V>>,
     ) -> &'static str {

@@ -82,7 +82,7 @@ impl HeartbeatSender {
     ///
     /// `is_known`: whether the group has a member with this id. `instance`: the instance id of a static
     /// member, and the member that has it now. `may_be_taken`: whether the sender may replace that member.
-    pub fn find(
+    pub(crate) fn find(
         group_id: &Str,
         member_id: &Str,
         joins: bool,
@@ -115,7 +115,7 @@ impl HeartbeatSender {
     }
 
     /// Returns the sender's entry among the `members` of its group; `None` for a new member, if the group is not full.
-    pub fn find_in<'a, M>(
+    pub(crate) fn find_in<'a, M>(
         &self,
         members: &'a BTreeMap<Str, M>,
         member_id: &Str,

@@ -26,7 +26,7 @@ use klamm_protocol::messages::describe_share_group_offsets::{
 use klamm_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use klamm_protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-use klamm_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+use klamm_protocol::messages::list_groups::{ListGroupsResponse, ListedGroup};
 use klamm_protocol::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use klamm_protocol::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
 use klamm_protocol::messages::offset_fetch::{
@@ -58,7 +58,7 @@ use crate::{Now, RequestId};
 /// A request to the group coordinator, as it came over the wire.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "each is the request of its name")]
-pub enum GroupRequest {
+pub(crate) enum GroupRequest {
     JoinGroup(JoinGroupRequest),
     SyncGroup(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
@@ -68,7 +68,8 @@ pub enum GroupRequest {
     OffsetDelete(OffsetDeleteRequest),
     TxnOffsetCommit(TxnOffsetCommitRequest),
     DescribeGroups(DescribeGroupsRequest),
-    ListGroups(ListGroupsRequest),
+    #[cfg(test)]
+    ListGroups(klamm_protocol::messages::list_groups::ListGroupsRequest),
     DeleteGroups(DeleteGroupsRequest),
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest),
     ConsumerGroupDescribe(ConsumerGroupDescribeRequest),
@@ -84,7 +85,7 @@ pub enum GroupRequest {
 /// The response to the request of the same name, ready to be encoded in the version of the request.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "each is the response of its name")]
-pub enum GroupResponse {
+pub(crate) enum GroupResponse {
     JoinGroup(JoinGroupResponse),
     SyncGroup(SyncGroupResponse),
     Heartbeat(HeartbeatResponse),
@@ -109,7 +110,7 @@ pub enum GroupResponse {
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupCaller {
+pub(crate) struct GroupCaller {
     /// The request that the response is for.
     pub id: RequestId,
     /// Version of the request, and so of the response.
@@ -132,7 +133,7 @@ pub(super) struct GroupCall {
 }
 
 impl GroupCall {
-    pub fn waiter(&self) -> WaitingMember {
+    pub(crate) fn waiter(&self) -> WaitingMember {
         WaitingMember {
             id: self.id,
             version: self.version,
@@ -141,7 +142,7 @@ impl GroupCall {
 }
 
 /// The current topics and group settings, as far as the coordinator needs them.
-pub trait TopicCatalog {
+pub(crate) trait TopicCatalog {
     /// The id of a topic.
     fn id_of(&self, name: &str) -> Option<Uuid>;
     /// The name of a topic.
@@ -230,7 +231,7 @@ pub(crate) enum GroupResponsePart {
 
 impl GroupReply {
     /// Turns the reply into an error response.
-    pub fn refuse(&mut self, error: ErrorCode) {
+    pub(crate) fn refuse(&mut self, error: ErrorCode) {
         match self {
             GroupReply::Whole(_, response) => response.refuse(error),
             GroupReply::Part(_, _, part) => part.refuse(error),
@@ -245,7 +246,7 @@ impl GroupReply {
 
 impl GroupResponsePart {
     /// Turns the part into an error.
-    pub fn refuse(&mut self, error: ErrorCode) {
+    pub(crate) fn refuse(&mut self, error: ErrorCode) {
         match self {
             GroupResponsePart::Fetched(group) => {
                 group.error_code = error;

@@ -39,13 +39,14 @@ mod unsynced_offsets;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::state_task::StateTask;
-pub use committed_offset::UnsyncedRecords;
-pub use config::{GroupCoordinatorConfig, partition_of_key};
-pub(crate) use interface::GroupOutput;
-pub use interface::{GroupCaller, GroupRequest, GroupResponse, TopicCatalog};
+pub(crate) use committed_offset::UnsyncedRecords;
+#[cfg(test)]
+pub(crate) use config::GroupCoordinatorConfig;
+pub(crate) use config::partition_of_key;
+pub(crate) use interface::{GroupCaller, GroupOutput, GroupRequest, GroupResponse, TopicCatalog};
 pub(crate) use offsets::plan_transactional_commit;
 pub(crate) use progress::GroupProgress;
-pub use runtime::GroupCoordinator;
-pub(crate) use runtime::groups_of_fetch;
+pub(crate) use runtime::{GroupCoordinator, groups_of_fetch};
 pub(crate) use unsynced_offsets::{EpochEnd, PartitionEpoch};
+
+pub(crate) use self::state_task::StateTask;

@@ -368,7 +368,7 @@ impl GroupPartition {
     }
 
     /// Removes the offsets of deleted topics.
-    pub fn topics_deleted(&mut self, now: crate::Now, topics: &BTreeSet<Str>) {
+    pub(crate) fn topics_deleted(&mut self, now: crate::Now, topics: &BTreeSet<Str>) {
         let (groups, mut cx, _) = self.split_mut(now);
         for group in groups.values_mut() {
             if let Some(share) = group.share_mut() {
@@ -394,7 +394,7 @@ impl GroupPartition {
     }
 
     /// Removes expired offsets, and groups that have nothing left.
-    pub fn expire_offsets(&mut self, now: crate::Now) {
+    pub(crate) fn expire_offsets(&mut self, now: crate::Now) {
         let (groups, mut cx, _) = self.split_mut(now);
         groups.retain(|_, group| {
             for (topic, partitions) in group.expired_offsets(&cx) {
@@ -748,7 +748,12 @@ impl Group {
     }
 
     /// Deletes offsets of a topic, also in the log.
-    pub fn remove_offsets(&mut self, topic: &Str, mut partitions: Vec<i32>, cx: &mut GroupContext<'_>) {
+    pub(crate) fn remove_offsets(
+        &mut self,
+        topic: &Str,
+        mut partitions: Vec<i32>,
+        cx: &mut GroupContext<'_>,
+    ) {
         partitions.retain(|&partition| {
             self.pending.remove(topic, partition);
             self.remove_offset(topic, partition)
@@ -756,7 +761,12 @@ impl Group {
         self.write_offset_tombstones(topic, partitions, cx);
     }
 
-    pub fn write_offset_tombstones(&self, topic: &Str, partitions: Vec<i32>, cx: &mut GroupContext<'_>) {
+    pub(crate) fn write_offset_tombstones(
+        &self,
+        topic: &Str,
+        partitions: Vec<i32>,
+        cx: &mut GroupContext<'_>,
+    ) {
         cx.outbox.series(records::OffsetTombstones {
             timestamp_ms: cx.now.unix_ms,
             group: self.id.clone(),
@@ -766,7 +776,7 @@ impl Group {
     }
 
     /// The partitions of a topic that have an offset.
-    pub fn partitions_of(&self, topic: &str) -> Vec<i32> {
+    pub(crate) fn partitions_of(&self, topic: &str) -> Vec<i32> {
         self.offsets
             .get(topic)
             .map(|partitions| partitions.keys().copied().collect())

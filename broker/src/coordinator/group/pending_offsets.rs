@@ -23,7 +23,7 @@ pub(super) struct PendingOffsets {
 }
 
 impl PendingOffsets {
-    pub fn new(meter: &StateMeter) -> PendingOffsets {
+    pub(crate) fn new(meter: &StateMeter) -> PendingOffsets {
         PendingOffsets {
             by_producer: BTreeMap::new(),
             by_partition: BTreeSet::new(),
@@ -31,17 +31,17 @@ impl PendingOffsets {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_producer.is_empty()
     }
 
     /// Whether the open transaction of this producer has offsets.
-    pub fn has_producer(&self, producer_id: i64) -> bool {
+    pub(crate) fn has_producer(&self, producer_id: i64) -> bool {
         self.by_producer.contains_key(&producer_id)
     }
 
     /// Whether any open transaction has an offset for this partition.
-    pub fn has_partition(&self, topic: &Str, partition: i32) -> bool {
+    pub(crate) fn has_partition(&self, topic: &Str, partition: i32) -> bool {
         !self.is_empty()
             && self
                 .by_partition
@@ -51,12 +51,12 @@ impl PendingOffsets {
     }
 
     /// The partitions that have an offset, once for each transaction.
-    pub fn partitions(&self) -> impl Iterator<Item = (&Str, i32)> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (&Str, i32)> {
         let all = self.by_partition.iter();
         all.map(|(topic, partition, _)| (topic, *partition))
     }
 
-    pub fn set(&mut self, producer_id: i64, topic: Str, partition: i32, offset: CommittedOffset) {
+    pub(crate) fn set(&mut self, producer_id: i64, topic: Str, partition: i32, offset: CommittedOffset) {
         self.by_partition.insert((topic.clone(), partition, producer_id));
         let offsets = self.by_producer.entry(producer_id).or_default();
         let bytes = offset.memory_bytes();
@@ -66,7 +66,7 @@ impl PendingOffsets {
     }
 
     /// Removes the offsets of a partition from all transactions.
-    pub fn remove(&mut self, topic: &Str, partition: i32) {
+    pub(crate) fn remove(&mut self, topic: &Str, partition: i32) {
         if self.is_empty() {
             return;
         }
@@ -86,7 +86,7 @@ impl PendingOffsets {
     }
 
     /// Takes the offsets of a transaction that has ended.
-    pub fn take(&mut self, producer_id: i64) -> TransactionOffsets {
+    pub(crate) fn take(&mut self, producer_id: i64) -> TransactionOffsets {
         let offsets = self.by_producer.remove(&producer_id).unwrap_or_default();
         for ((topic, partition), offset) in &offsets {
             self.charge.replace_bytes(offset.memory_bytes(), 0);

@@ -54,7 +54,7 @@ use crate::base::random::Random;
 use crate::config::{BrokerConfig, CONSUMER, SHARE, STREAMS};
 use crate::connection::Caller;
 use crate::job::pattern::Matched;
-use crate::state_memory::{MemoryLedger, MemoryShare, StateMeter, StateUsage, is_service};
+use crate::state_memory::{MemoryLedger, MemoryShare, StateUsage, is_service};
 
 /// The group coordinator of a broker, over all partitions of `__consumer_offsets` that it leads.
 ///
@@ -69,7 +69,7 @@ use crate::state_memory::{MemoryLedger, MemoryShare, StateMeter, StateUsage, is_
 /// anything else                goes to its partitions: see PartitionLifecycle
 /// ```
 #[derive(Debug)]
-pub struct GroupCoordinator {
+pub(crate) struct GroupCoordinator {
     config: Arc<GroupCoordinatorConfig>,
     pub(in crate::coordinator) partitions: CoordinatorPartitions<GroupPartition>,
     pub(super) memory: GroupMemory,
@@ -86,7 +86,10 @@ pub struct GroupCoordinator {
 
 impl GroupCoordinator {
     /// Creates a coordinator with no partition loaded. `seed` seeds the generator of member ids.
-    pub fn new(config: GroupCoordinatorConfig, seed: u64) -> GroupCoordinator {
+    #[cfg(test)]
+    pub(crate) fn new(config: GroupCoordinatorConfig, seed: u64) -> GroupCoordinator {
+        use crate::state_memory::StateMeter;
+
         let memory = GroupMemory::new(
             config.memory_bytes_max,
             StateMeter::default(),
@@ -95,7 +98,7 @@ impl GroupCoordinator {
         GroupCoordinator::with_memory(config, memory, seed)
     }
 
-    /// Like [`new`](Self::new), within the broker's memory limit.
+    /// Creates a coordinator with no partition loaded, within the broker's memory limit. `seed` seeds the generator of member ids.
     pub(crate) fn for_broker(broker: &BrokerConfig, ledger: &MemoryLedger, seed: u64) -> GroupCoordinator {
         let config = GroupCoordinatorConfig::from(broker);
         let memory = GroupMemory::new(
@@ -140,7 +143,7 @@ impl GroupCoordinator {
 
     /// Makes the next responses of a coordinator partition wait for a write, which a coordinator that was replaced
     /// cannot commit.
-    pub fn prove_leadership(&mut self, now: Now, partition: i32) {
+    pub(crate) fn prove_leadership(&mut self, now: Now, partition: i32) {
         if let Ok(group_partition) = self.partitions.active(partition) {
             group_partition.outbox().prove_leadership(no_change(now.unix_ms));
         }
@@ -148,32 +151,32 @@ impl GroupCoordinator {
 
     /// Releases the responses of a coordinator partition that wait only for the writes of
     /// [`prove_leadership`](Self::prove_leadership).
-    pub fn waive_proofs(&mut self, partition: i32) {
+    pub(crate) fn waive_proofs(&mut self, partition: i32) {
         if let Ok(group_partition) = self.partitions.active(partition) {
             group_partition.outbox().waive_proofs();
         }
     }
 
     /// The partition of `__consumer_offsets` that stores a group, for FindCoordinator.
-    pub fn partition_of(&self, group: &str) -> i32 {
+    pub(crate) fn partition_of(&self, group: &str) -> i32 {
         partition_of_key(group, self.partitions.partition_count())
     }
 
     /// Deletes the committed offsets of deleted topics.
-    pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<Str>) {
+    pub(crate) fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<Str>) {
         for group_partition in self.partitions.all_active_mut() {
             group_partition.topics_deleted(now, topics);
         }
     }
 
     /// Records that topics were created, deleted or enlarged, so that consumer groups may need a new assignment.
-    pub fn topics_changed<'a>(&mut self, names: impl Iterator<Item = &'a Str>) {
+    pub(crate) fn topics_changed<'a>(&mut self, names: impl Iterator<Item = &'a Str>) {
         names.for_each(|name| self.topic_changes.add(name));
     }
 
     /// Applies the result of a [`GroupOutput::MatchTopics`]. An expression that is missing in `found` could not be
     /// matched.
-    pub fn matched(&mut self, now: Now, group: &Str, since_ms: u64, found: Vec<Matched>) {
+    pub(crate) fn matched(&mut self, now: Now, group: &Str, since_ms: u64, found: Vec<Matched>) {
         if let Ok(group_partition) = self.active(group) {
             group_partition.matched(now, group, since_ms, found);
         }
@@ -181,7 +184,7 @@ impl GroupCoordinator {
 
     /// Records why a topic of a [`GroupOutput::CreateTopics`] was not created. If `group` is set, the refusal applies
     /// only to that group's client.
-    pub fn topic_refused(&mut self, now: Now, group: Option<Str>, topic: Str, reason: String) {
+    pub(crate) fn topic_refused(&mut self, now: Now, group: Option<Str>, topic: Str, reason: String) {
         self.refused_topics.add(now.elapsed_ms, group, topic, reason);
     }
 
@@ -193,7 +196,7 @@ impl GroupCoordinator {
     }
 
     /// Handles a request. [`drain`](Self::drain) returns exactly one response for it later.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         now: Now,
         caller: GroupCaller,
@@ -262,6 +265,7 @@ impl GroupCoordinator {
             GroupRequest::TxnOffsetCommit(request) => self.commit_in_transaction(call, request, topics),
             GroupRequest::OffsetDelete(request) => self.delete_offsets(call, &request, topics),
             GroupRequest::DescribeGroups(request) => self.describe(call, request),
+            #[cfg(test)]
             GroupRequest::ListGroups(request) => self.list(call, &request, 0..i32::MAX),
             GroupRequest::DeleteGroups(request) => self.delete(call, request),
             GroupRequest::ConsumerGroupHeartbeat(request) => self.consumer_heartbeat(call, request, topics),
@@ -506,7 +510,7 @@ impl GroupCoordinator {
     }
 
     /// Writes a transaction marker to a partition. [`GroupOutput::MarkerWritten`] follows once it is committed.
-    pub fn end_transaction(&mut self, partition: i32, token: u64, marker: Batch, commit: bool) {
+    pub(crate) fn end_transaction(&mut self, partition: i32, token: u64, marker: Batch, commit: bool) {
         match self.partitions.active(partition) {
             Ok(group_partition) => group_partition.end_transaction(token, marker, commit),
             Err(error) => self.emit(GroupReply::MarkerWritten(token, error)),

@@ -25,7 +25,7 @@ pub(super) enum MemberState {
 
 impl MemberState {
     /// Its number in the log.
-    pub fn number(self) -> i8 {
+    pub(crate) fn number(self) -> i8 {
         match self {
             MemberState::Stable => 0,
             MemberState::Unrevoked => 1,
@@ -34,7 +34,7 @@ impl MemberState {
         }
     }
 
-    pub fn from_number(number: i8) -> MemberState {
+    pub(crate) fn from_number(number: i8) -> MemberState {
         let states = [
             MemberState::Stable,
             MemberState::Unrevoked,
@@ -76,27 +76,27 @@ impl<K, V> Default for CurrentAssignment<K, V> {
 
 impl<K, V> CurrentAssignment<K, V> {
     /// All partitions or tasks that the member may be using: assigned, or pending revocation.
-    pub fn held(&self) -> impl Iterator<Item = &K> {
+    pub(crate) fn held(&self) -> impl Iterator<Item = &K> {
         self.assigned.keys().chain(self.pending.keys())
     }
 
     /// The number of partitions or tasks that the member may be using.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.assigned.len() + self.pending.len()
     }
 
     /// Whether the member has all of its target in this assignment epoch.
-    pub fn has_reached(&self, epoch: i32) -> bool {
+    pub(crate) fn has_reached(&self, epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == epoch
     }
 
     /// The member's timeout for revocation; `None` if it has nothing to revoke.
-    pub fn revocation_ms(&self, rebalance_timeout_ms: i32) -> Option<i32> {
+    pub(crate) fn revocation_ms(&self, rebalance_timeout_ms: i32) -> Option<i32> {
         (self.state == MemberState::Unrevoked).then_some(rebalance_timeout_ms)
     }
 
     /// The next assignment of a member that stays in its epoch until it has revoked `pending`.
-    pub fn revoke(&self, assigned: BTreeMap<K, V>, pending: BTreeMap<K, V>) -> Self {
+    pub(crate) fn revoke(&self, assigned: BTreeMap<K, V>, pending: BTreeMap<K, V>) -> Self {
         CurrentAssignment {
             state: MemberState::Unrevoked,
             assigned,
@@ -106,7 +106,7 @@ impl<K, V> CurrentAssignment<K, V> {
     }
 
     /// The next assignment of a member that has nothing to revoke, and advances to `epoch`.
-    pub fn advance_to(&self, epoch: i32, state: MemberState, assigned: BTreeMap<K, V>) -> Self {
+    pub(crate) fn advance_to(&self, epoch: i32, state: MemberState, assigned: BTreeMap<K, V>) -> Self {
         let moves = self.epoch != epoch;
         CurrentAssignment {
             epoch,
@@ -119,7 +119,7 @@ impl<K, V> CurrentAssignment<K, V> {
 
     /// The assignment of a static member that leaves temporarily; `None` if it has left already. The member keeps its
     /// partitions or tasks until its session expires. `forget_since` clears the epoch in which it got each.
-    pub fn left_temporarily(&self, forget_since: fn(&V) -> V) -> Option<Self>
+    pub(crate) fn left_temporarily(&self, forget_since: fn(&V) -> V) -> Option<Self>
     where
         K: Clone + Ord,
     {
@@ -132,7 +132,7 @@ impl<K, V> CurrentAssignment<K, V> {
 
     /// Checks the epoch that a member of this kind of group has sent. `reports_nothing`: the member reports that it
     /// owns nothing. `has_no_more`: it reports only partitions or tasks that it is assigned.
-    pub fn check_member_epoch(
+    pub(crate) fn check_member_epoch(
         &self,
         kind: &str,
         sent: i32,
@@ -156,7 +156,7 @@ impl<K, V> CurrentAssignment<K, V> {
     ///
     /// # Errors
     /// STALE_MEMBER_EPOCH.
-    pub fn check_commit(&self, epoch: i32, had_all: impl FnOnce() -> bool) -> Result<(), ErrorCode> {
+    pub(crate) fn check_commit(&self, epoch: i32, had_all: impl FnOnce() -> bool) -> Result<(), ErrorCode> {
         match epoch == self.epoch || (epoch < self.epoch && had_all()) {
             true => Ok(()),
             false => Err(ErrorCode::STALE_MEMBER_EPOCH),
@@ -169,18 +169,18 @@ impl<K, V> CurrentAssignment<K, V> {
 pub(super) struct StaticMembers(BTreeMap<Str, Str>);
 
 impl StaticMembers {
-    pub fn get(&self, instance_id: &str) -> Option<&Str> {
+    pub(crate) fn get(&self, instance_id: &str) -> Option<&Str> {
         self.0.get(instance_id)
     }
 
     /// Notes a member, if it is static.
-    pub fn add(&mut self, instance_id: Option<&Str>, member_id: &Str) {
+    pub(crate) fn add(&mut self, instance_id: Option<&Str>, member_id: &Str) {
         self.0
             .extend(instance_id.map(|id| (id.clone(), member_id.clone())));
     }
 
     /// Forgets a member, unless another one has taken over its instance id.
-    pub fn remove(&mut self, instance_id: Option<&Str>, member_id: &str) {
+    pub(crate) fn remove(&mut self, instance_id: Option<&Str>, member_id: &str) {
         if let Some(id) = instance_id.filter(|id| self.get(id).is_some_and(|owner| **owner == *member_id)) {
             self.0.remove(id);
         }

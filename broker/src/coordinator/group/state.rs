@@ -53,7 +53,7 @@ pub(super) enum GroupMembers {
 
 impl Group {
     /// A group without members, offsets or history.
-    pub fn empty(id: Str, state_since_ms: Option<i64>, meter: &StateMeter) -> Group {
+    pub(crate) fn empty(id: Str, state_since_ms: Option<i64>, meter: &StateMeter) -> Group {
         let classic = ClassicGroup::empty(id.clone(), state_since_ms);
         Group {
             charge: meter.new_charge(GROUP_BYTES + id.len()),
@@ -65,14 +65,14 @@ impl Group {
     }
 
     /// Its members, if it is a classic group.
-    pub fn classic(&self) -> Option<&ClassicGroup> {
+    pub(crate) fn classic(&self) -> Option<&ClassicGroup> {
         match &self.members {
             GroupMembers::Classic(group) => Some(group),
             _ => None,
         }
     }
 
-    pub fn classic_mut(&mut self) -> Option<&mut ClassicGroup> {
+    pub(crate) fn classic_mut(&mut self) -> Option<&mut ClassicGroup> {
         match &mut self.members {
             GroupMembers::Classic(group) => Some(group),
             _ => None,
@@ -80,14 +80,14 @@ impl Group {
     }
 
     /// Its members, if it is a consumer group.
-    pub fn consumer(&self) -> Option<&ConsumerGroup> {
+    pub(crate) fn consumer(&self) -> Option<&ConsumerGroup> {
         match &self.members {
             GroupMembers::Consumer(group) => Some(group),
             _ => None,
         }
     }
 
-    pub fn consumer_mut(&mut self) -> Option<&mut ConsumerGroup> {
+    pub(crate) fn consumer_mut(&mut self) -> Option<&mut ConsumerGroup> {
         match &mut self.members {
             GroupMembers::Consumer(group) => Some(group),
             _ => None,
@@ -95,14 +95,14 @@ impl Group {
     }
 
     /// The group, if it is a share group.
-    pub fn share(&self) -> Option<&ShareGroup> {
+    pub(crate) fn share(&self) -> Option<&ShareGroup> {
         match &self.members {
             GroupMembers::Share(group) => Some(group),
             _ => None,
         }
     }
 
-    pub fn share_mut(&mut self) -> Option<&mut ShareGroup> {
+    pub(crate) fn share_mut(&mut self) -> Option<&mut ShareGroup> {
         match &mut self.members {
             GroupMembers::Share(group) => Some(group),
             _ => None,
@@ -110,14 +110,14 @@ impl Group {
     }
 
     /// The group, if it is a streams group.
-    pub fn streams(&self) -> Option<&StreamsGroup> {
+    pub(crate) fn streams(&self) -> Option<&StreamsGroup> {
         match &self.members {
             GroupMembers::Streams(group) => Some(group),
             _ => None,
         }
     }
 
-    pub fn streams_mut(&mut self) -> Option<&mut StreamsGroup> {
+    pub(crate) fn streams_mut(&mut self) -> Option<&mut StreamsGroup> {
         match &mut self.members {
             GroupMembers::Streams(group) => Some(group),
             _ => None,
@@ -125,7 +125,7 @@ impl Group {
     }
 
     /// Its members, if it is a consumer or share group of this kind.
-    pub fn members_of(&mut self, kind: GroupKind) -> Option<&mut ConsumerGroup> {
+    pub(crate) fn members_of(&mut self, kind: GroupKind) -> Option<&mut ConsumerGroup> {
         match (&mut self.members, kind) {
             (GroupMembers::Consumer(group), GroupKind::Consumer) => Some(group),
             (GroupMembers::Share(group), GroupKind::Share) => Some(&mut group.base),
@@ -134,7 +134,7 @@ impl Group {
     }
 
     /// Kafka's name of its kind.
-    pub fn kind_name(&self) -> &'static str {
+    pub(crate) fn kind_name(&self) -> &'static str {
         match &self.members {
             GroupMembers::Classic(_) => "classic",
             GroupMembers::Consumer(_) => "consumer",
@@ -144,7 +144,7 @@ impl Group {
     }
 
     /// Kafka's name of its state.
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         match &self.members {
             GroupMembers::Classic(group) => group.state.name(),
             GroupMembers::Consumer(group) => group.state_name(),
@@ -153,7 +153,7 @@ impl Group {
         }
     }
 
-    pub fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         match &self.members {
             GroupMembers::Classic(group) => group.members.len(),
             GroupMembers::Consumer(group) => group.members.len(),
@@ -163,7 +163,7 @@ impl Group {
     }
 
     /// Whether it has no members, and none are joining.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match &self.members {
             GroupMembers::Classic(group) => group.is_empty(),
             GroupMembers::Consumer(group) => group.members.is_empty(),
@@ -173,7 +173,7 @@ impl Group {
     }
 
     /// Whether it has no state that needs to be kept.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         let has_no_members = match &self.members {
             GroupMembers::Classic(group) => group.members.is_empty() && group.pending_joins.is_empty(),
             GroupMembers::Consumer(group) => group.members.is_empty(),
@@ -185,13 +185,13 @@ impl Group {
     }
 
     /// Whether it never had members.
-    pub fn was_never_joined(&self) -> bool {
+    pub(crate) fn was_never_joined(&self) -> bool {
         self.classic()
             .is_some_and(|group| group.protocol_type.is_none() && group.generation == 0)
     }
 
     /// Whether members subscribe to a topic, or may do so because their subscriptions cannot be read.
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         match &self.members {
             GroupMembers::Classic(group) => group.is_subscribed_to(topic),
             GroupMembers::Consumer(group) => group.is_subscribed_to(topic),
@@ -201,7 +201,7 @@ impl Group {
     }
 
     /// Whether there is memory for an offset. A group can always move the offsets that it has.
-    pub fn has_memory_for(&self, topic: &str, partition: i32, offset: &CommittedOffset) -> bool {
+    pub(crate) fn has_memory_for(&self, topic: &str, partition: i32, offset: &CommittedOffset) -> bool {
         if !self.charge.meter().is_overdrawn() {
             return true;
         }
@@ -215,7 +215,7 @@ impl Group {
     }
 
     /// Stores an offset.
-    pub fn set_offset(&mut self, topic: Str, partition: i32, offset: CommittedOffset) {
+    pub(crate) fn set_offset(&mut self, topic: Str, partition: i32, offset: CommittedOffset) {
         let partitions = self.offsets.entry(topic).or_insert_with_key(|topic| {
             self.charge.replace_bytes(0, TOPIC_BYTES + topic.len());
             BTreeMap::new()
@@ -227,7 +227,7 @@ impl Group {
     }
 
     /// Removes an offset. Returns whether there was one.
-    pub fn remove_offset(&mut self, topic: &str, partition: i32) -> bool {
+    pub(crate) fn remove_offset(&mut self, topic: &str, partition: i32) -> bool {
         let Some(partitions) = self.offsets.get_mut(topic) else {
             return false;
         };
@@ -243,7 +243,7 @@ impl Group {
     }
 
     /// Ends a producer's transaction. If it is committed, its offsets become valid, except where a later commit exists.
-    pub fn end_transaction(&mut self, producer_id: i64, commit: bool) {
+    pub(crate) fn end_transaction(&mut self, producer_id: i64, commit: bool) {
         for ((topic, partition), offset) in self.pending.take(producer_id) {
             let existing = self
                 .offsets
@@ -258,7 +258,7 @@ impl Group {
 
 impl Group {
     /// Turns an empty classic group into a consumer group. Its offsets stay.
-    pub fn become_consumer(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn become_consumer(&mut self, cx: &mut GroupContext<'_>) {
         self.end_classic(cx);
         self.members = GroupMembers::Consumer(Box::new(ConsumerGroup::new(
             self.id.clone(),
@@ -267,7 +267,7 @@ impl Group {
     }
 
     /// Turns an empty classic group into a streams group. Its offsets stay.
-    pub fn become_streams(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn become_streams(&mut self, cx: &mut GroupContext<'_>) {
         self.end_classic(cx);
         self.members = GroupMembers::Streams(Box::new(StreamsGroup::new(
             self.id.clone(),
@@ -283,13 +283,13 @@ impl Group {
     }
 
     /// Turns an empty group into a classic group.
-    pub fn become_classic(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn become_classic(&mut self, cx: &mut GroupContext<'_>) {
         self.write_tombstones(cx);
         self.members = Group::empty(self.id.clone(), Some(cx.now.unix_ms), &cx.memory.groups).members;
     }
 
     /// Writes the records that delete the group and its members.
-    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         match &self.members {
             GroupMembers::Classic(_) => cx
                 .outbox

@@ -26,7 +26,7 @@ pub(crate) enum StateTask {
 
 impl StateTask {
     /// The error response for the request that waits for this task; `None` if there is no such request.
-    pub fn refused(self, group_id: &Str, error: ErrorCode) -> Option<GroupReply> {
+    pub(crate) fn refused(self, group_id: &Str, error: ErrorCode) -> Option<GroupReply> {
         let mut reply = match self {
             StateTask::Initialize => return None,
             StateTask::DeleteGroup(id, slot) => {

@@ -49,7 +49,7 @@ pub(super) struct GroupTimers {
 }
 
 impl GroupTimers {
-    pub fn new(members: &StateMeter) -> GroupTimers {
+    pub(crate) fn new(members: &StateMeter) -> GroupTimers {
         GroupTimers {
             members: members.new_charge(0),
             ..GroupTimers::default()
@@ -57,7 +57,7 @@ impl GroupTimers {
     }
 
     /// Sets a timer, or changes its time.
-    pub fn set(&mut self, timer: GroupTimer, deadline_ms: u64) {
+    pub(crate) fn set(&mut self, timer: GroupTimer, deadline_ms: u64) {
         let deadline_ms = deadline_ms.max(self.earliest_ms);
         self.cancel(&timer);
         self.members.replace_bytes(0, timer.member_bytes());
@@ -66,7 +66,7 @@ impl GroupTimers {
     }
 
     /// Cancels a timer, if it is set.
-    pub fn cancel(&mut self, timer: &GroupTimer) {
+    pub(crate) fn cancel(&mut self, timer: &GroupTimer) {
         if let Some((timer, deadline_ms)) = self.deadlines.remove_entry(timer) {
             self.members.replace_bytes(timer.member_bytes(), 0);
             self.order.remove(deadline_ms, timer);
@@ -74,17 +74,17 @@ impl GroupTimers {
     }
 
     /// Whether a timer is set.
-    pub fn is_set(&self, timer: &GroupTimer) -> bool {
+    pub(crate) fn is_set(&self, timer: &GroupTimer) -> bool {
         self.deadlines.contains_key(timer)
     }
 
     /// The earliest deadline.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.order.first_ms()
     }
 
     /// Takes the next timer that is due.
-    pub fn take_due(&mut self, elapsed_ms: u64) -> Option<GroupTimer> {
+    pub(crate) fn take_due(&mut self, elapsed_ms: u64) -> Option<GroupTimer> {
         let timer = self.order.pop_due(elapsed_ms);
         self.earliest_ms = timer.as_ref().map_or(0, |_| elapsed_ms.saturating_add(1));
         let timer = timer?;

@@ -44,7 +44,7 @@ impl CommittedOffset {
     /// The leader epoch that OffsetFetch returns. If the client has committed none and no leader could check the
     /// offset, it is the epoch of the mark. The consumer then checks the offset itself when the leader is back
     /// (KIP-320).
-    pub fn fetched_leader_epoch(&self) -> i32 {
+    pub(crate) fn fetched_leader_epoch(&self) -> i32 {
         let unchecked = self.unsynced.and_then(|unsynced| unsynced.unchecked_in_epoch);
         unchecked
             .filter(|_| self.leader_epoch < 0)

@@ -17,16 +17,16 @@ pub(super) mod unsynced;
 use std::collections::BTreeSet;
 
 use klamm_protocol::ids::TopicId;
-
-use super::partitions::{CoordinatorPartitions, PartitionLifecycle};
-use crate::Now;
-use crate::config::BrokerConfig;
 pub(crate) use partition::ShareReply;
 use partition::ShareStatePartition;
 pub(super) use remote::{RemoteOutcome, RemoteStateRequest, RemoteStates};
 pub(crate) use request::{StateKey, StateRequest, StateResponse};
 pub(crate) use rpc::{StateApi, StateRpc, build_response, log_end_response, peer_request};
 pub(crate) use state::{ShareState, StateBatch, StateChange};
+
+use super::partitions::{CoordinatorPartitions, PartitionLifecycle};
+use crate::Now;
+use crate::config::BrokerConfig;
 
 /// Settings of the share coordinator, each with its name in Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) struct ShareCoordinator {
 }
 
 impl ShareCoordinator {
-    pub fn new(config: ShareCoordinatorConfig) -> ShareCoordinator {
+    pub(crate) fn new(config: ShareCoordinatorConfig) -> ShareCoordinator {
         let (partitions, batch_bytes_max) = (config.partitions, config.batch_bytes_max);
         let state_partitions = CoordinatorPartitions::new(partitions, batch_bytes_max, move || {
             ShareStatePartition::new(config.clone())
@@ -70,7 +70,7 @@ impl ShareCoordinator {
     }
 
     /// Handles a request. The response is sent once the records that it depends on are committed.
-    pub fn submit(&mut self, now: Now, number: u64, key: &StateKey, request: StateRequest) {
+    pub(crate) fn submit(&mut self, now: Now, number: u64, key: &StateKey, request: StateRequest) {
         match self
             .partitions
             .active(key.state_partition(self.partitions.partition_count()))
@@ -81,7 +81,7 @@ impl ShareCoordinator {
     }
 
     /// Deletes the states of all groups in deleted topics.
-    pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
+    pub(crate) fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
         for state_partition in self.partitions.all_active_mut() {
             state_partition.topics_deleted(now, topics);
         }

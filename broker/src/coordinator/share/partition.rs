@@ -53,7 +53,7 @@ pub(crate) struct ShareStatePartition {
 
 impl ShareStatePartition {
     /// Creates a coordinator partition that is not loaded yet.
-    pub fn new(config: ShareCoordinatorConfig) -> ShareStatePartition {
+    pub(crate) fn new(config: ShareCoordinatorConfig) -> ShareStatePartition {
         ShareStatePartition {
             config,
             states: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl ShareStatePartition {
         }
     }
 
-    pub fn submit(&mut self, now: Now, number: u64, key: &StateKey, request: StateRequest) {
+    pub(crate) fn submit(&mut self, now: Now, number: u64, key: &StateKey, request: StateRequest) {
         let response = self
             .respond(now, key, request)
             .unwrap_or_else(StateResponse::from);
@@ -187,7 +187,7 @@ impl ShareStatePartition {
     }
 
     /// Deletes the states of deleted topics.
-    pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
+    pub(crate) fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
         let gone = self
             .states
             .extract_if(.., |key, _| topics.contains(&TopicId(key.topic_id)));

@@ -44,12 +44,12 @@ pub(crate) struct RemoteOutcome {
 pub(crate) struct RemoteStates(RequestBatches<RemoteStateRequest>);
 
 impl RemoteStates {
-    pub fn push(&mut self, coordinator: BrokerId, request: RemoteStateRequest) {
+    pub(crate) fn push(&mut self, coordinator: BrokerId, request: RemoteStateRequest) {
         self.0.push(coordinator, request);
     }
 
     /// Sends the requests that may leave. Returns those whose coordinator has no known address.
-    pub fn send_ready(&mut self, cx: &mut Context) -> Vec<RemoteOutcome> {
+    pub(crate) fn send_ready(&mut self, cx: &mut Context) -> Vec<RemoteOutcome> {
         let mut failed = Vec::new();
         while let Some(connection) = self.0.next_ready() {
             match peer(cx, connection.broker) {
@@ -84,7 +84,7 @@ impl RemoteStates {
     }
 
     /// Takes a coordinator's response, or the failure to reach it.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,

@@ -16,10 +16,10 @@ pub(crate) struct StateKey {
 impl StateKey {
     /// The maximum length in bytes of a share group's id. The state of each partition repeats it, in memory and in its
     /// records.
-    pub const GROUP_BYTES_MAX: usize = 1_000;
+    pub(crate) const GROUP_BYTES_MAX: usize = 1_000;
 
     /// The partition of `__share_group_state` that stores it (Kafka: `SharePartitionKey.asCoordinatorKey`).
-    pub fn state_partition(&self, partitions: i32) -> i32 {
+    pub(crate) fn state_partition(&self, partitions: i32) -> i32 {
         let key = format!("{}:{}:{}", self.group, self.topic_id, self.partition);
         partition_of_key(&key, partitions)
     }

@@ -86,7 +86,7 @@ macro_rules! join_results {
 
 impl StateRpc {
     /// Splits the request into its states.
-    pub fn split(self) -> (StateApi, Vec<(StateKey, StateRequest)>) {
+    pub(crate) fn split(self) -> (StateApi, Vec<(StateKey, StateRequest)>) {
         match self {
             StateRpc::Initialize(request) => {
                 let states = split_request!(request, |partition| StateRequest::Initialize {

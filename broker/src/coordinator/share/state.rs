@@ -49,7 +49,7 @@ impl ShareState {
     ///
     /// # Errors
     /// FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH. INVALID_REQUEST: the change or the state after it has too many batches.
-    pub fn check(&self, change: &StateChange) -> Result<(), ErrorCode> {
+    pub(crate) fn check(&self, change: &StateChange) -> Result<(), ErrorCode> {
         if change.leader_epoch < self.leader_epoch {
             Err(ErrorCode::FENCED_LEADER_EPOCH)
         } else if change.state_epoch < self.state_epoch {
@@ -77,7 +77,7 @@ impl ShareState {
     }
 
     /// Applies changes. The start offset never falls.
-    pub fn add(&mut self, change: &StateChange) {
+    pub(crate) fn add(&mut self, change: &StateChange) {
         self.leader_epoch = change.leader_epoch;
         if change.start_offset >= self.start_offset {
             self.start_offset = change.start_offset;

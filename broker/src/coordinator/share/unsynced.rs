@@ -29,7 +29,7 @@ pub(crate) struct HeldStateWrites {
 impl HeldStateWrites {
     /// Returns the batch if it can be sent now. Otherwise it starts syncs of the covered records and keeps the batch,
     /// and [`Waiter::ShareState`] is settled after them.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -62,7 +62,7 @@ impl HeldStateWrites {
     }
 
     /// Takes the batch that `admit` has kept, once its syncs have ended.
-    pub fn take(&mut self, number: u64) -> Option<StateRequestBatch> {
+    pub(crate) fn take(&mut self, number: u64) -> Option<StateRequestBatch> {
         self.batches.remove(&number)
     }
 }

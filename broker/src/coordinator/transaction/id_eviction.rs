@@ -47,7 +47,7 @@ pub(crate) enum EvictionStep {
 
 impl TransactionCoordinator {
     /// Notes a producer's connection when its request arrives. The request may wait, and outlast the connection.
-    pub fn on_producer_request(&mut self, connection: ConnectionId) {
+    pub(crate) fn on_producer_request(&mut self, connection: ConnectionId) {
         if self.config.memory.can_forget_ids() {
             self.eviction.connections.entry(connection).or_default();
         }
@@ -74,7 +74,7 @@ impl TransactionCoordinator {
         }
     }
 
-    pub fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(Some(id)) = self.eviction.connections.remove(&connection) {
             self.release_id(connection, &id);
         }
@@ -113,12 +113,12 @@ impl TransactionCoordinator {
     }
 
     /// Whether [`evict_ids`](Self::evict_ids) has something to do.
-    pub fn needs_eviction(&self) -> bool {
+    pub(crate) fn needs_eviction(&self) -> bool {
         self.config.memory.has_ids_to_forget() || self.eviction.waiting_since_ms.is_some()
     }
 
     /// Forgets some of the oldest ids of all coordinator partitions, if the ids exceed their capacity.
-    pub fn evict_ids(&mut self, now: Now) -> EvictionStep {
+    pub(crate) fn evict_ids(&mut self, now: Now) -> EvictionStep {
         let waiting_since_ms = self.eviction.waiting_since_ms.take();
         if !self.config.memory.has_ids_to_forget() {
             return EvictionStep::NothingFreed;
@@ -175,12 +175,12 @@ impl TransactionCoordinator {
     }
 
     /// How many ids were forgotten within a day of their last use.
-    pub fn forgotten_recent_ids(&self) -> u64 {
+    pub(crate) fn forgotten_recent_ids(&self) -> u64 {
         self.eviction.recent_count
     }
 
     /// Whether that has happened in the last hour.
-    pub fn forgets_recent_ids(&self, now: Now) -> bool {
+    pub(crate) fn forgets_recent_ids(&self, now: Now) -> bool {
         let last_ms = self.eviction.last_recent_ms;
         last_ms.is_some_and(|last_ms| now.elapsed_ms < last_ms + REPORTED_MS)
     }

@@ -155,7 +155,7 @@ pub(crate) enum TransactionResponsePart {
 
 impl TransactionReply {
     /// Turns the reply into an error response; `None` if no request waits for it.
-    pub fn refused(mut self, error: ErrorCode) -> Option<TransactionReply> {
+    pub(crate) fn refused(mut self, error: ErrorCode) -> Option<TransactionReply> {
         match &mut self {
             TransactionReply::Whole(_, response) => response.refuse(error),
             TransactionReply::Part(_, _, part) => part.refuse(error),
@@ -169,7 +169,7 @@ impl TransactionReply {
 }
 
 impl TransactionResponsePart {
-    pub fn refuse(&mut self, error: ErrorCode) {
+    pub(crate) fn refuse(&mut self, error: ErrorCode) {
         match self {
             TransactionResponsePart::Added(result) => fail_all(&mut result.topic_results, error),
             TransactionResponsePart::Described(state) => {
@@ -189,7 +189,7 @@ impl TransactionResponsePart {
 
 impl TransactionResponse {
     /// Turns the response into an error response.
-    pub fn refuse(&mut self, error: ErrorCode) {
+    pub(crate) fn refuse(&mut self, error: ErrorCode) {
         match self {
             TransactionResponse::InitProducerId(response) => *response = no_producer_id(error),
             TransactionResponse::AddPartitions(response) => {
@@ -204,7 +204,7 @@ impl TransactionResponse {
     }
 
     /// Adapts the response to what the request's version supports.
-    pub fn fit_version(&mut self, version: i16) {
+    pub(crate) fn fit_version(&mut self, version: i16) {
         let fenced_since = |code: &mut ErrorCode, since: i16| {
             if version < since && *code == ErrorCode::PRODUCER_FENCED {
                 *code = ErrorCode::INVALID_PRODUCER_EPOCH;

@@ -32,7 +32,7 @@ pub(super) struct IdleId {
 }
 
 impl TransactionMemory {
-    pub fn new(ledger: &MemoryLedger) -> TransactionMemory {
+    pub(crate) fn new(ledger: &MemoryLedger) -> TransactionMemory {
         TransactionMemory {
             ids: ledger.meter_of(MemoryShare::TransactionalIds).new_charge(0),
             open: ledger.meter_of(MemoryShare::OpenTransactions).new_charge(0),
@@ -73,28 +73,28 @@ impl TransactionMemory {
     }
 
     /// Whether ids may go before their expiry: there is a memory limit, and no operator has chosen that expiry.
-    pub fn can_forget_ids(&self) -> bool {
+    pub(crate) fn can_forget_ids(&self) -> bool {
         self.ids.meter().can_forget()
     }
 
     /// Whether the ids of all coordinator partitions exceed their capacity, and some of them are idle.
-    pub fn has_ids_to_forget(&self) -> bool {
+    pub(crate) fn has_ids_to_forget(&self) -> bool {
         self.idle.meter().used_bytes() > 0 && self.ids.meter().is_full()
     }
 
-    pub fn ids_fit_in_percent(&self, percent: usize) -> bool {
+    pub(crate) fn ids_fit_in_percent(&self, percent: usize) -> bool {
         self.ids.meter().fits_in_percent(percent, 0)
     }
 
-    pub fn admits_id(&self, is_service: bool) -> bool {
+    pub(crate) fn admits_id(&self, is_service: bool) -> bool {
         self.ids.meter().admits_entry(is_service)
     }
 
-    pub fn admits_transaction(&self) -> bool {
+    pub(crate) fn admits_transaction(&self) -> bool {
         !self.open.meter().is_full()
     }
 
-    pub fn state_usage(&self) -> [StateUsage; 2] {
+    pub(crate) fn state_usage(&self) -> [StateUsage; 2] {
         let mut ids = self.ids.meter().usage_as("transactional_ids");
         // Idle ids make way for new ones, so a meter that is full of them is no reason for an alarm.
         ids.capacity_bytes = (ids.capacity_bytes).map(|bytes| bytes + self.idle.meter().used_bytes());

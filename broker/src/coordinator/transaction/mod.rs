@@ -33,6 +33,5 @@ pub(crate) use interface::{
     TxnPartitionsResult, no_producer_id,
 };
 pub(crate) use outcome_query::{OutcomeQuery, outcome_in};
-pub use runtime::OpenTransactions;
-pub(crate) use runtime::TransactionCoordinator;
+pub(crate) use runtime::{OpenTransactions, TransactionCoordinator};
 pub(crate) use state::EPOCH_BUMP;

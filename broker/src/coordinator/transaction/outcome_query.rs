@@ -43,7 +43,7 @@ pub(crate) struct OutcomeQuery {
 
 impl OutcomeQuery {
     /// Encodes the query as an entry of AddPartitionsToTxn, as the module describes.
-    pub fn into_entry(self) -> AddPartitionsToTxnTransaction {
+    pub(crate) fn into_entry(self) -> AddPartitionsToTxnTransaction {
         let named = |name, partition| AddPartitionsToTxnTopic {
             name,
             partitions: vec![partition],

@@ -117,7 +117,7 @@ impl LoggedState {
 
 impl TransactionPartition {
     /// Creates a coordinator partition that is not loaded yet.
-    pub fn new(config: Arc<TransactionsConfig>) -> TransactionPartition {
+    pub(crate) fn new(config: Arc<TransactionsConfig>) -> TransactionPartition {
         TransactionPartition {
             memory: config.memory.clone(),
             config,

@@ -64,7 +64,7 @@ pub(crate) struct TransactionCoordinator {
 
 impl TransactionCoordinator {
     /// Creates a coordinator with no partition loaded.
-    pub fn new(broker: &BrokerConfig, memory: &MemoryLedger) -> TransactionCoordinator {
+    pub(crate) fn new(broker: &BrokerConfig, memory: &MemoryLedger) -> TransactionCoordinator {
         let config = Arc::new(TransactionsConfig {
             memory: TransactionMemory::new(memory),
             ..broker.into()
@@ -80,12 +80,12 @@ impl TransactionCoordinator {
         }
     }
 
-    pub fn state_usage(&self) -> [StateUsage; 2] {
+    pub(crate) fn state_usage(&self) -> [StateUsage; 2] {
         self.config.memory.state_usage()
     }
 
     /// The open transactions of the first loaded partition from this one on, and the number of that partition.
-    pub fn open_transactions_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
+    pub(crate) fn open_transactions_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
         let (partition, txn_partition) = self.partitions.active_from(partition).next()?;
         let transactions = txn_partition.transactions.values();
         let began = transactions.filter(|one| one.is_open()).map(|one| one.started_ms);
@@ -100,7 +100,7 @@ impl TransactionCoordinator {
     }
 
     /// Handles a request. [`drain`](Self::drain) returns exactly one response for it later.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         now: Now,
         to: TransactionCaller,
@@ -203,7 +203,7 @@ impl TransactionCoordinator {
 
     /// Checks or adds partitions of a transaction, for a request with records of it. The response is a
     /// [`TransactionOutput::PartitionsAdded`].
-    pub fn add_to_transaction(&mut self, now: Now, token: u64, request: &TxnPartitionsRequest) {
+    pub(crate) fn add_to_transaction(&mut self, now: Now, token: u64, request: &TxnPartitionsRequest) {
         match self.active(&request.transactional_id) {
             Ok(txn_partition) => {
                 txn_partition.add_partitions(now, PartitionAddition::Write(token, request.clone()))
@@ -216,7 +216,7 @@ impl TransactionCoordinator {
     }
 
     /// Completes a transaction after every partition has got its marker.
-    pub fn markers_written(&mut self, now: Now, markers: &TransactionMarkers) {
+    pub(crate) fn markers_written(&mut self, now: Now, markers: &TransactionMarkers) {
         if let Some(id) = &markers.transactional_id
             && let Ok(txn_partition) = self.active(id)
         {
@@ -225,12 +225,12 @@ impl TransactionCoordinator {
     }
 
     /// Whether all partitions of the topic are coordinated here, and loaded.
-    pub fn are_all_active(&self) -> bool {
+    pub(crate) fn are_all_active(&self) -> bool {
         self.partitions.are_all_active()
     }
 
     /// Looks up an open transaction in all coordinator partitions. See [`TransactionPartition::outcome_of`].
-    pub fn outcome_of(
+    pub(crate) fn outcome_of(
         &self,
         open: &ProducerState,
         topic: &str,
@@ -241,7 +241,7 @@ impl TransactionCoordinator {
     }
 
     /// Aborts a transaction that has lost one of its partitions, because a commit of the others would not be atomic.
-    pub fn abort_incomplete(&mut self, now: Now, open: &ProducerState) {
+    pub(crate) fn abort_incomplete(&mut self, now: Now, open: &ProducerState) {
         for txn_partition in self.partitions.all_active_mut() {
             txn_partition.abort_incomplete(now, (open.producer_id, open.producer_epoch));
         }
@@ -263,7 +263,7 @@ impl TransactionCoordinator {
 
     /// The coordinator partitions for the next part of a ListTransactions: see
     /// [`CoordinatorPartitions::next_list_range`].
-    pub fn next_list_range(&self, from: Option<i32>) -> (Range<i32>, Option<i32>) {
+    pub(crate) fn next_list_range(&self, from: Option<i32>) -> (Range<i32>, Option<i32>) {
         self.partitions
             .next_list_range(from, |txn_partition| txn_partition.transactions.len())
     }
@@ -390,7 +390,7 @@ impl TransactionCoordinator {
     }
 
     /// The partition of `__transaction_state` that holds a transactional id.
-    pub fn partition_of(&self, id: &str) -> i32 {
+    pub(crate) fn partition_of(&self, id: &str) -> i32 {
         partition_of_key(id, self.partitions.partition_count())
     }
 
@@ -426,7 +426,7 @@ impl TransactionCoordinator {
     }
 
     /// Takes the output, in order, and the batches to append: see [`CoordinatorPartitions::drain`].
-    pub fn drain(&mut self) -> (Vec<TransactionOutput>, BatchesToAppend) {
+    pub(crate) fn drain(&mut self) -> (Vec<TransactionOutput>, BatchesToAppend) {
         let (replies, batches) = self.partitions.drain();
         replies.into_iter().for_each(|reply| self.emit(reply));
         (std::mem::take(&mut self.outputs), batches)

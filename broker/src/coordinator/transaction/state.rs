@@ -36,7 +36,7 @@ impl TxnState {
     ];
 
     /// The name in Kafka's protocol.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             TxnState::Empty => "Empty",
             TxnState::Ongoing => "Ongoing",
@@ -48,7 +48,7 @@ impl TxnState {
     }
 
     /// Whether Kafka has a state of this name. Two of its states never occur here.
-    pub fn is_name(name: &str) -> bool {
+    pub(crate) fn is_name(name: &str) -> bool {
         matches!(name, "Dead" | "PrepareEpochFence") || TxnState::ALL.iter().any(|state| state.name() == name)
     }
 
@@ -96,7 +96,7 @@ pub(super) enum EndTxnAction {
 
 impl Transaction {
     /// A transactional id without an epoch.
-    pub fn new(producer_id: i64, timeout_ms: i32, now_ms: i64) -> Transaction {
+    pub(crate) fn new(producer_id: i64, timeout_ms: i32, now_ms: i64) -> Transaction {
         Transaction {
             producer_id,
             previous_producer_id: NO_PRODUCER_ID,
@@ -115,7 +115,7 @@ impl Transaction {
     }
 
     /// Whether read_committed consumers may still have to wait for its records.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         matches!(
             self.state,
             TxnState::Ongoing | TxnState::PrepareCommit | TxnState::PrepareAbort
@@ -128,7 +128,7 @@ impl Transaction {
     }
 
     /// Whether it commits or aborts, once that is decided.
-    pub fn decision(&self) -> Option<bool> {
+    pub(crate) fn decision(&self) -> Option<bool> {
         match self.state {
             TxnState::PrepareCommit | TxnState::CompleteCommit => Some(true),
             TxnState::PrepareAbort | TxnState::CompleteAbort => Some(false),
@@ -139,7 +139,7 @@ impl Transaction {
     /// Producer id and epoch of the transaction's records. The decision may have raised the epoch. If it has
     /// not, the next transaction has the same epoch, so the records of an ended one cannot be told apart from
     /// it.
-    pub fn records(&self) -> Option<(i64, i16)> {
+    pub(crate) fn records(&self) -> Option<(i64, i16)> {
         let is_raised = self.state != TxnState::Ongoing && self.version >= EPOCH_BUMP;
         let epoch = self.producer_epoch - i16::from(is_raised);
         let is_known = self.is_open() || (is_raised && self.state != TxnState::Empty && epoch >= 0);
@@ -147,7 +147,7 @@ impl Transaction {
     }
 
     /// Whether the next epoch would be the last one, which is reserved for markers.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.producer_epoch >= i16::MAX - 1
     }
 
@@ -155,7 +155,7 @@ impl Transaction {
     ///
     /// # Errors
     /// PRODUCER_FENCED: a newer producer has the id. COORDINATOR_LOAD_IN_PROGRESS: no producer id is available.
-    pub fn init(
+    pub(crate) fn init(
         &mut self,
         expected: Option<(i64, i16)>,
         timeout_ms: i32,
@@ -199,7 +199,7 @@ impl Transaction {
     }
 
     /// Whether a producer with this id and epoch may continue as the current one.
-    pub fn is_expected(&self, expected: Option<(i64, i16)>) -> bool {
+    pub(crate) fn is_expected(&self, expected: Option<(i64, i16)>) -> bool {
         expected.is_none_or(|(id, epoch)| {
             // The producer may have missed the response with its new id.
             let is_retry = (self.state, self.producer_epoch, self.last_epoch) == (TxnState::Empty, 0, epoch);
@@ -213,7 +213,7 @@ impl Transaction {
     ///
     /// # Errors
     /// INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS.
-    pub fn check_producer(&self, producer_id: i64, producer_epoch: i16) -> Result<(), ErrorCode> {
+    pub(crate) fn check_producer(&self, producer_id: i64, producer_epoch: i16) -> Result<(), ErrorCode> {
         if self.producer_id != producer_id {
             Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING)
         } else if self.producer_epoch != producer_epoch || producer_epoch == i16::MAX {
@@ -226,12 +226,12 @@ impl Transaction {
     }
 
     /// Whether all of these partitions are in the transaction.
-    pub fn contains_all(&self, partitions: &PartitionsByTopic) -> bool {
+    pub(crate) fn contains_all(&self, partitions: &PartitionsByTopic) -> bool {
         self.state == TxnState::Ongoing && self.missing(partitions).is_empty()
     }
 
     /// The partitions that are not in the transaction.
-    pub fn missing(&self, partitions: &PartitionsByTopic) -> PartitionsByTopic {
+    pub(crate) fn missing(&self, partitions: &PartitionsByTopic) -> PartitionsByTopic {
         let mut missing = PartitionsByTopic::new();
         for (topic, indexes) in partitions {
             let existing = self.partitions.get(topic);
@@ -247,7 +247,7 @@ impl Transaction {
     }
 
     /// Adds partitions. The first ones begin the transaction.
-    pub fn add(&mut self, partitions: &PartitionsByTopic, version: i16, now_ms: i64) {
+    pub(crate) fn add(&mut self, partitions: &PartitionsByTopic, version: i16, now_ms: i64) {
         debug_assert!(
             !self.is_prepared(),
             "a decided transaction gets no further partitions"
@@ -270,7 +270,7 @@ impl Transaction {
     ///
     /// # Errors
     /// INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS, INVALID_TXN_STATE.
-    pub fn check_end(
+    pub(crate) fn check_end(
         &self,
         producer_id: i64,
         producer_epoch: i16,
@@ -345,7 +345,7 @@ impl Transaction {
 
     /// Decides the transaction. From version 2 on, the markers have a higher epoch: it fences records of this
     /// transaction that arrive late.
-    pub fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         commit: bool,
         version: i16,
@@ -378,7 +378,7 @@ impl Transaction {
     }
 
     /// Moves to the Complete state after all markers are written.
-    pub fn complete(&mut self, now_ms: i64) {
+    pub(crate) fn complete(&mut self, now_ms: i64) {
         debug_assert!(
             self.is_prepared(),
             "a transaction is decided before it is complete"
@@ -398,7 +398,7 @@ impl Transaction {
     }
 
     /// The producer id and epoch that the client has after the transaction.
-    pub fn next_producer(&self) -> (i64, i16) {
+    pub(crate) fn next_producer(&self) -> (i64, i16) {
         if self.next_producer_id == NO_PRODUCER_ID {
             (self.producer_id, self.producer_epoch)
         } else {
@@ -407,7 +407,7 @@ impl Transaction {
     }
 
     /// The state in a record of the log; `None` if it is unknown.
-    pub fn from_record(value: TransactionLogValue) -> Option<Transaction> {
+    pub(crate) fn from_record(value: TransactionLogValue) -> Option<Transaction> {
         let topics = value.transaction_partitions.into_iter().flatten();
         Some(Transaction {
             producer_id: value.producer_id,
@@ -429,7 +429,7 @@ impl Transaction {
     }
 
     /// The record for this state.
-    pub fn to_record(&self) -> TransactionLogValue {
+    pub(crate) fn to_record(&self) -> TransactionLogValue {
         let topics = self.partitions.iter().map(|(topic, indexes)| PartitionsSchema {
             topic: topic.clone(),
             partition_ids: indexes.iter().copied().collect(),
@@ -453,7 +453,7 @@ impl Transaction {
     }
 
     /// Whether it has not been used for `expiration_ms` and may be deleted.
-    pub fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
         let idle = matches!(
             self.state,
             TxnState::Empty | TxnState::CompleteCommit | TxnState::CompleteAbort
@@ -463,7 +463,7 @@ impl Transaction {
 
     /// Since when the id could be forgotten; `None` while it is in use. An id with a transaction goes later: a client may
     /// repeat its EndTxn for as long as the transaction could have stayed open, and Flink does so when it recovers.
-    pub fn idle_since_ms(&self) -> Option<i64> {
+    pub(crate) fn idle_since_ms(&self) -> Option<i64> {
         // Flink's default timeout. With less for other producers, Flink's dead ids would outlast their live ones.
         const REPEATED_MS_MIN: i64 = 3_600_000;
         let repeated_ms = match self.state {
@@ -476,7 +476,7 @@ impl Transaction {
     }
 
     /// Whether it has been open for longer than its producer's timeout.
-    pub fn is_timed_out(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_timed_out(&self, now_ms: i64) -> bool {
         self.state == TxnState::Ongoing && self.started_ms.saturating_add(i64::from(self.timeout_ms)) < now_ms
     }
 }

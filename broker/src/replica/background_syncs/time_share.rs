@@ -32,7 +32,7 @@ pub(super) struct FinishedSync {
 
 impl TimeShare {
     /// Counts the time of syncs, in the order in which they finished.
-    pub fn count(&mut self, sync: FinishedSync) {
+    pub(crate) fn count(&mut self, sync: FinishedSync) {
         let from_ms = sync.began_ms.max(self.counted_until_ms);
         let took_ms = sync.finished_ms.saturating_sub(from_ms);
         // The kernel would have written the records anyway, so only the rest of the time is the price of syncing.
@@ -42,13 +42,13 @@ impl TimeShare {
         self.rest_until_ms = until_ms.min(self.counted_until_ms + REST_FACTOR * SYNC_MS_MAX);
     }
 
-    pub fn rest_until_ms(&self) -> u64 {
+    pub(crate) fn rest_until_ms(&self) -> u64 {
         self.rest_until_ms
     }
 
     /// Whether a round that is due waits for the disk's other work. It waits at most as long as the last rest, because
     /// that work may never end.
-    pub fn yields(&mut self, now_ms: u64, has_other_work: bool) -> bool {
+    pub(crate) fn yields(&mut self, now_ms: u64, has_other_work: bool) -> bool {
         let since_ms = *self.yielding_since_ms.get_or_insert(now_ms);
         let yields = has_other_work && now_ms - since_ms < self.rest_until_ms - self.counted_until_ms;
         if !yields {

@@ -12,7 +12,7 @@ impl ReplicaFetcher {
     /// those on other disks can go on. Returns false if there are no others: then the fetcher has to keep waiting, which
     /// also keeps the order in which its session serves the partitions.
     #[cold]
-    pub fn pause_backlogged(
+    pub(crate) fn pause_backlogged(
         &mut self,
         partitions: &PartitionMap,
         backlogged: &[IoQueueId],

@@ -18,7 +18,7 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    pub fn set_in_sync(&mut self, key: LogKey, is_in_sync: bool, now_ms: u64) {
+    pub(crate) fn set_in_sync(&mut self, key: LogKey, is_in_sync: bool, now_ms: u64) {
         if is_in_sync {
             return self.forget(key);
         }
@@ -28,19 +28,25 @@ impl CatchUp {
         self.lags.entry(key).or_default();
     }
 
-    pub fn forget(&mut self, key: LogKey) {
+    pub(crate) fn forget(&mut self, key: LogKey) {
         self.lags.remove(&key);
     }
 
     /// Called when a log was truncated, or has skipped records that the leader has deleted. That is no progress.
-    pub fn on_truncated(&mut self, key: LogKey) {
+    pub(crate) fn on_truncated(&mut self, key: LogKey) {
         if let Some(lag) = self.lags.get_mut(&key) {
             *lag = None;
         }
     }
 
     /// Takes the records that a partition lacked before and after a response. `period_ms` is the length of a period.
-    pub fn on_response(&mut self, key: LogKey, (before, after): (i64, i64), now_ms: u64, period_ms: u64) {
+    pub(crate) fn on_response(
+        &mut self,
+        key: LogKey,
+        (before, after): (i64, i64),
+        now_ms: u64,
+        period_ms: u64,
+    ) {
         let Some(lag) = self.lags.get_mut(&key) else {
             return;
         };
@@ -57,7 +63,7 @@ impl CatchUp {
     }
 
     /// The number of partitions, if they have not got closer for two periods. Otherwise 0.
-    pub fn stuck(&self, now_ms: u64, period_ms: u64) -> usize {
+    pub(crate) fn stuck(&self, now_ms: u64, period_ms: u64) -> usize {
         match now_ms > self.gained_ms + 2 * period_ms {
             true => self.lags.len(),
             false => 0,

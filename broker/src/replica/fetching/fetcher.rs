@@ -92,7 +92,7 @@ pub(super) enum FetchPurpose {
 }
 
 impl ReplicaFetcher {
-    pub fn forget(&mut self, key: LogKey) {
+    pub(crate) fn forget(&mut self, key: LogKey) {
         self.leave_session(key);
         self.fetch_offsets.remove(&key);
         self.writing.remove(&key);
@@ -105,7 +105,7 @@ impl ReplicaFetcher {
 
     /// Removes a partition from the session. Responses that still have it are ignored.
     #[cold]
-    pub fn leave_session(&mut self, key: LogKey) {
+    pub(crate) fn leave_session(&mut self, key: LogKey) {
         if self.fetch_offsets.get_mut(&key).and_then(Option::take).is_some() {
             self.forgotten_partitions.insert(key);
         }
@@ -115,24 +115,24 @@ impl ReplicaFetcher {
 
     /// In a pipeline: the offset at which the next response continues a partition. `None` if responses for it do not
     /// count now.
-    pub fn continues_at(&self, key: LogKey) -> Option<i64> {
+    pub(crate) fn continues_at(&self, key: LogKey) -> Option<i64> {
         let pipeline = self.pipeline.as_ref()?;
         let offset = self.fetch_offsets.get(&key).copied().flatten();
         offset.filter(|_| !pipeline.is_restarting(key))
     }
 
     /// Whether the session has no partitions.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.fetch_offsets.values().all(Option::is_none)
     }
 
     /// Whether it sends nothing before a response has arrived.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.pipeline.is_none() && !self.in_flight.is_empty() && !self.must_interrupt()
     }
 
     #[inline]
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         if self.must_interrupt() {
             return Some(0);
         }
@@ -151,7 +151,7 @@ impl ReplicaFetcher {
     }
 
     /// When the pipeline sends its next Fetch; `None` if it needs none, or has to wait for a response.
-    pub fn next_pipelined_ms(&self) -> Option<u64> {
+    pub(crate) fn next_pipelined_ms(&self) -> Option<u64> {
         let pipeline = self.pipeline.as_ref()?;
         if self.epoch == 0 || self.in_flight.len() >= PIPELINED_MAX {
             return None;
@@ -164,13 +164,13 @@ impl ReplicaFetcher {
     }
 
     /// When the next pause of a partition ends.
-    pub fn next_delay_end_ms(&self) -> u64 {
+    pub(crate) fn next_delay_end_ms(&self) -> u64 {
         self.delays.first_ms().unwrap_or(u64::MAX)
     }
 
     /// Drops the session. The next request is a full one, which is sent once no other is in flight.
     #[cold]
-    pub fn reset_session(&mut self, at_ms: u64) {
+    pub(crate) fn reset_session(&mut self, at_ms: u64) {
         (self.epoch, self.retry_ms) = (0, at_ms);
         self.is_idle = false;
         self.has_obsolete |= self.pipeline.take().is_some() && !self.in_flight.is_empty();
@@ -196,7 +196,7 @@ impl ReplicaFetcher {
     }
 
     /// Drops the session after the connection has failed, and with it all Fetches in flight.
-    pub fn on_lost(&mut self, at_ms: u64) {
+    pub(crate) fn on_lost(&mut self, at_ms: u64) {
         self.reset_session(at_ms);
         (self.is_lost, self.session) = (true, 0);
         self.turns.on_leader_lost();
@@ -204,7 +204,7 @@ impl ReplicaFetcher {
 
     /// Waits until the partition's records are written. A pipeline goes on without the partition meanwhile.
     #[inline]
-    pub fn write(&mut self, key: LogKey, now_ms: u64) {
+    pub(crate) fn write(&mut self, key: LogKey, now_ms: u64) {
         if self.pipeline.is_some() {
             self.leave_session(key);
         } else if PlantedBug::EarlyFetch.is_on() {
@@ -220,12 +220,12 @@ impl ReplicaFetcher {
 
     /// Shortens the wait that [`write`](Self::write) began, if the records are also synced. Otherwise a slow sync would
     /// delay the next Fetch of all other partitions.
-    pub fn expect_sync(&mut self, now_ms: u64) {
+    pub(crate) fn expect_sync(&mut self, now_ms: u64) {
         self.writing_by_ms = self.writing_by_ms.min(now_ms + SYNCING_MS);
     }
 
     /// Whether the fetcher is about to stop waiting for a write.
-    pub fn is_write_overdue(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_write_overdue(&self, now_ms: u64) -> bool {
         match &self.pipeline {
             Some(pipeline) => {
                 (pipeline.stalled_since_ms()).is_some_and(|since_ms| now_ms >= since_ms + WRITING_MS)
@@ -235,7 +235,7 @@ impl ReplicaFetcher {
     }
 
     /// Waits for the writes as if they had just begun.
-    pub fn keep_waiting(&mut self, now_ms: u64) {
+    pub(crate) fn keep_waiting(&mut self, now_ms: u64) {
         match &mut self.pipeline {
             Some(pipeline) => pipeline.keep_waiting(now_ms),
             None => self.writing_by_ms = now_ms + WRITING_MS,
@@ -244,7 +244,7 @@ impl ReplicaFetcher {
 
     /// Pauses a partition.
     #[cold]
-    pub fn delay(&mut self, key: LogKey, until_ms: u64) {
+    pub(crate) fn delay(&mut self, key: LogKey, until_ms: u64) {
         if self.fetch_offsets.contains_key(&key) {
             self.leave_session(key);
             self.delayed.insert((key, until_ms));
@@ -252,7 +252,7 @@ impl ReplicaFetcher {
         }
     }
 
-    pub fn end_delays(&mut self, now_ms: u64) {
+    pub(crate) fn end_delays(&mut self, now_ms: u64) {
         while let Some((key, until_ms)) = self.delays.pop_due(now_ms) {
             self.delayed.remove(&(key, until_ms));
             self.stale.insert(key);
@@ -260,7 +260,7 @@ impl ReplicaFetcher {
     }
 
     /// Without a pipeline: whether a request can be sent now.
-    pub fn is_ready(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn is_ready(&mut self, now_ms: u64) -> bool {
         if !self.in_flight.is_empty() || self.fetch_offsets.is_empty() || now_ms < self.retry_ms {
             return false;
         }

@@ -14,12 +14,12 @@ pub(super) fn idle_wait_ms(cx: &Context) -> Option<u64> {
 
 impl ReplicaFetcher {
     /// Notes a response of the session. An empty one that comes early proves nothing: it may have been urgent.
-    pub fn note_activity(&mut self, has_partitions: bool, waited_ms: u64) {
+    pub(crate) fn note_activity(&mut self, has_partitions: bool, waited_ms: u64) {
         self.is_idle = !has_partitions && (self.is_idle || waited_ms >= USUAL_WAIT_MS / 2);
     }
 
     /// Whether the session has to change, now or once a pause or a write ends.
-    pub fn has_pending_changes(&self) -> bool {
+    pub(crate) fn has_pending_changes(&self) -> bool {
         !(self.stale.is_empty()
             && self.forgotten_partitions.is_empty()
             && self.delayed.is_empty()
@@ -27,7 +27,7 @@ impl ReplicaFetcher {
     }
 
     /// Whether a Fetch without partitions may wait long.
-    pub fn may_wait_long(&self, now_ms: u64) -> bool {
+    pub(crate) fn may_wait_long(&self, now_ms: u64) -> bool {
         self.is_idle
             && !self.has_pending_changes()
             && self.turns.is_idle(now_ms)
@@ -35,7 +35,7 @@ impl ReplicaFetcher {
     }
 
     /// Whether an urgent Fetch has to end the wait of those in flight. A pipeline sends its changes without that.
-    pub fn must_interrupt(&self) -> bool {
+    pub(crate) fn must_interrupt(&self) -> bool {
         self.has_obsolete || (self.is_waiting_long && self.has_pending_changes())
     }
 }

@@ -59,19 +59,19 @@ impl Default for LinkEstimate {
 
 impl LinkEstimate {
     /// How many Fetches to keep in flight: one more for each millisecond of the round trip.
-    pub fn depth(&self) -> u64 {
+    pub(crate) fn depth(&self) -> u64 {
         match self.is_pipeline_wanted() {
             true => DEPTH_MAX,
             false => (self.round_trip_ms + 1).min(DEPTH_MAX),
         }
     }
 
-    pub fn is_pipeline_wanted(&self) -> bool {
+    pub(crate) fn is_pipeline_wanted(&self) -> bool {
         self.wanted_until_ms.is_some()
     }
 
     /// Notes whether a response has asked for a pipeline.
-    pub fn on_wish(&mut self, wants_pipeline: bool, now_ms: u64) {
+    pub(crate) fn on_wish(&mut self, wants_pipeline: bool, now_ms: u64) {
         self.wanted_until_ms = match wants_pipeline {
             true => Some(now_ms + WANTED_MS),
             false => self.wanted_until_ms.filter(|until_ms| now_ms < *until_ms),
@@ -80,31 +80,31 @@ impl LinkEstimate {
 
     /// The least time between two Fetches of a pipeline. Without it, a burst of records would use up all at once, and
     /// they would travel as a bunch from then on.
-    pub fn gap_ms(&self) -> u64 {
+    pub(crate) fn gap_ms(&self) -> u64 {
         (self.round_trip_ms / DEPTH_MAX).min(GAP_MS_MAX)
     }
 
     /// Most bytes of records that may be on their way or unwritten.
-    pub fn window_bytes(&self, most: usize) -> usize {
+    pub(crate) fn window_bytes(&self, most: usize) -> usize {
         self.window_bytes.min(most)
     }
 
-    pub fn is_probe_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_probe_due(&self, now_ms: u64) -> bool {
         now_ms >= self.probe_ms
     }
 
     /// No further probe is due until this one returns, or would have timed out.
-    pub fn on_probe_sent(&mut self, timeout_at_ms: u64) {
+    pub(crate) fn on_probe_sent(&mut self, timeout_at_ms: u64) {
         self.probe_ms = timeout_at_ms;
     }
 
     /// A probe got no response. The next connection sends another one.
-    pub fn on_probe_lost(&mut self) {
+    pub(crate) fn on_probe_lost(&mut self) {
         self.probe_ms = 0;
     }
 
     /// Takes the time of a Fetch that had no reason to wait, and carried no records.
-    pub fn on_probe(&mut self, took_ms: u64, now_ms: u64) {
+    pub(crate) fn on_probe(&mut self, took_ms: u64, now_ms: u64) {
         if took_ms <= 2 * self.round_trip_ms {
             self.check_ms *= 2;
             return self.confirm(took_ms.min(self.round_trip_ms), now_ms);
@@ -125,7 +125,7 @@ impl LinkEstimate {
     }
 
     /// Takes the time of any other Fetch. It may have waited for records, so it can only lower the round trip.
-    pub fn on_fetch(&mut self, took_ms: u64, now_ms: u64) {
+    pub(crate) fn on_fetch(&mut self, took_ms: u64, now_ms: u64) {
         if took_ms <= self.round_trip_ms {
             self.confirm(took_ms, now_ms);
         }
@@ -145,7 +145,7 @@ impl LinkEstimate {
 
     /// Adapts the window to a response with `bytes` of records. It has taken at least `travel_ms`, not counting its wait
     /// at the leader.
-    pub fn on_records(&mut self, bytes: usize, travel_ms: u64, most: usize) {
+    pub(crate) fn on_records(&mut self, bytes: usize, travel_ms: u64, most: usize) {
         let window_bytes = self.window_bytes(most);
         if travel_ms < SLOW_RESPONSE_MS / 2 {
             self.window_bytes = window_bytes.saturating_add(bytes);

@@ -38,26 +38,26 @@ struct UnwrittenResponse {
 
 impl Pipeline {
     /// The Fetches that the leader can still fill, and those that will be replaced once their records are written.
-    pub fn depth(&self) -> u64 {
+    pub(crate) fn depth(&self) -> u64 {
         self.sent - self.received.max(self.urgent) + self.unwritten.len() as u64
     }
 
     /// Whether a Fetch is needed to replace an earlier one, or to open the window.
-    pub fn needs_fetch(&self, depth: u64) -> bool {
+    pub(crate) fn needs_fetch(&self, depth: u64) -> bool {
         self.has_freed || self.depth() < depth
     }
 
     /// Notes that the next Fetch makes the leader send a partition again.
-    pub fn restart(&mut self, key: LogKey) {
+    pub(crate) fn restart(&mut self, key: LogKey) {
         self.restarts.insert(key, self.sent);
     }
 
-    pub fn is_restarting(&self, key: LogKey) -> bool {
+    pub(crate) fn is_restarting(&self, key: LogKey) -> bool {
         self.restarts.contains_key(&key)
     }
 
     /// Counts a Fetch, and returns the bytes that it adds to the leader's window.
-    pub fn on_fetch(&mut self, window_bytes: usize, is_urgent: bool) -> i32 {
+    pub(crate) fn on_fetch(&mut self, window_bytes: usize, is_urgent: bool) -> i32 {
         self.sent += 1;
         if is_urgent {
             self.on_urgent();
@@ -72,19 +72,19 @@ impl Pipeline {
     }
 
     /// Notes that the leader keeps none of the Fetches so far.
-    pub fn on_urgent(&mut self) {
+    pub(crate) fn on_urgent(&mut self) {
         self.urgent = self.sent;
     }
 
     /// Counts a response, before its partitions are taken.
-    pub fn on_response(&mut self) {
+    pub(crate) fn on_response(&mut self) {
         self.restarts.retain(|_, earlier| *earlier > self.received);
         self.received += 1;
         assert!(self.received <= self.sent, "every response has a Fetch");
     }
 
     /// Keeps a response's `bytes` out of the window until the logs have reached `ends`.
-    pub fn await_writes(&mut self, ends: Vec<(LogKey, i64)>, bytes: usize, now_ms: u64) {
+    pub(crate) fn await_writes(&mut self, ends: Vec<(LogKey, i64)>, bytes: usize, now_ms: u64) {
         self.unwritten.push_back(UnwrittenResponse {
             ends,
             written: 0,
@@ -94,18 +94,18 @@ impl Pipeline {
     }
 
     /// Since when the oldest response has waited for a write, without any other one finishing.
-    pub fn stalled_since_ms(&self) -> Option<u64> {
+    pub(crate) fn stalled_since_ms(&self) -> Option<u64> {
         Some(self.unwritten.front()?.received_ms.max(self.progress_ms))
     }
 
     /// Restarts the wait for the oldest response.
-    pub fn keep_waiting(&mut self, now_ms: u64) {
+    pub(crate) fn keep_waiting(&mut self, now_ms: u64) {
         self.progress_ms = now_ms;
     }
 
     /// Frees the oldest response and returns the ends of its records, if all are written or the disk has stalled for
     /// `patience_ms`.
-    pub fn pop_written(
+    pub(crate) fn pop_written(
         &mut self,
         is_written: impl Fn(LogKey, i64) -> bool,
         (now_ms, patience_ms): (u64, u64),

@@ -79,7 +79,7 @@ impl NamedPartitions {
 
 impl FetchSender<'_> {
     /// Sends the Fetches that are due.
-    pub fn send_due(mut self) {
+    pub(crate) fn send_due(mut self) {
         let now_ms = self.cx.now.elapsed_ms;
         self.fetcher.end_delays(now_ms);
         if self.fetcher.is_write_overdue(now_ms)

@@ -33,34 +33,34 @@ struct TurnQueue {
 
 impl ThrottleTurns {
     /// Whether no partition has been throttled lately.
-    pub fn is_idle(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_idle(&self, now_ms: u64) -> bool {
         let is_empty = |queue: &TurnQueue| queue.waiting.is_empty() && queue.admitted.is_empty();
         now_ms >= self.busy_until_ms && self.queues.iter().all(is_empty)
     }
 
-    pub fn is_waiting(&self, key: LogKey) -> bool {
+    pub(crate) fn is_waiting(&self, key: LogKey) -> bool {
         self.queues.iter().any(|queue| queue.waiting.contains(&key))
     }
 
-    pub fn has_waiting(&self, throttle: FollowerThrottle) -> bool {
+    pub(crate) fn has_waiting(&self, throttle: FollowerThrottle) -> bool {
         !self.queues[throttle as usize].waiting.is_empty()
     }
 
-    pub fn has_turn(&self, key: LogKey) -> bool {
+    pub(crate) fn has_turn(&self, key: LogKey) -> bool {
         self.queues.iter().any(|queue| queue.admitted.contains(&key))
     }
 
-    pub fn is_caught_up(&self, key: LogKey) -> bool {
+    pub(crate) fn is_caught_up(&self, key: LogKey) -> bool {
         self.caught_up.contains(&key)
     }
 
-    pub fn wait(&mut self, key: LogKey, throttle: FollowerThrottle, now_ms: u64) {
+    pub(crate) fn wait(&mut self, key: LogKey, throttle: FollowerThrottle, now_ms: u64) {
         self.queues[throttle as usize].waiting.insert(key);
         self.busy_until_ms = now_ms + 2 * REVIEW_MS;
     }
 
     /// Adds the waiting partitions to `stale`, if their review is due.
-    pub fn review(&mut self, stale: &mut BTreeSet<LogKey>, now_ms: u64) {
+    pub(crate) fn review(&mut self, stale: &mut BTreeSet<LogKey>, now_ms: u64) {
         if now_ms >= self.review_ms {
             self.review_ms = now_ms + REVIEW_MS;
             stale.extend(self.queues.iter().flat_map(|queue| &queue.waiting));
@@ -68,7 +68,12 @@ impl ThrottleTurns {
     }
 
     /// Gives turns until `most` partitions have one, and adds them to `stale`. Returns whether it gave any.
-    pub fn admit(&mut self, throttle: FollowerThrottle, most: usize, stale: &mut BTreeSet<LogKey>) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        throttle: FollowerThrottle,
+        most: usize,
+        stale: &mut BTreeSet<LogKey>,
+    ) -> bool {
         let queue = &mut self.queues[throttle as usize];
         let before = queue.admitted.len();
         while queue.admitted.len() < most {
@@ -87,7 +92,7 @@ impl ThrottleTurns {
     }
 
     /// Takes a response for a partition. Its turn ends once it `is_served` or has caught up.
-    pub fn on_response(&mut self, key: LogKey, is_served: bool, is_caught_up: bool, now_ms: u64) {
+    pub(crate) fn on_response(&mut self, key: LogKey, is_served: bool, is_caught_up: bool, now_ms: u64) {
         if self.has_turn(key) && (is_served || is_caught_up) {
             self.busy_until_ms = now_ms + 2 * REVIEW_MS;
             self.leave(key);
@@ -99,20 +104,20 @@ impl ThrottleTurns {
     }
 
     /// Ends a partition's wait or turn.
-    pub fn leave(&mut self, key: LogKey) {
+    pub(crate) fn leave(&mut self, key: LogKey) {
         for queue in &mut self.queues {
             queue.waiting.remove(&key);
             queue.admitted.remove(&key);
         }
     }
 
-    pub fn forget(&mut self, key: LogKey) {
+    pub(crate) fn forget(&mut self, key: LogKey) {
         self.leave(key);
         self.caught_up.remove(&key);
     }
 
     /// Called when the leader is out of reach: any partition may fall behind.
-    pub fn on_leader_lost(&mut self) {
+    pub(crate) fn on_leader_lost(&mut self) {
         self.caught_up.clear();
     }
 }

@@ -22,7 +22,7 @@ pub(crate) enum FollowerAppend {
 impl Partition {
     /// Appends records from the leader. `high_watermark` and `start` are the leader's high watermark and log start
     /// offset. `has_readers`: consumers may be sent to this follower. Call [`Partition::advance`] afterwards.
-    pub fn append_followed(
+    pub(crate) fn append_followed(
         &mut self,
         batches: Vec<Batch>,
         (high_watermark, start): (i64, i64),
@@ -72,7 +72,7 @@ impl Partition {
 
     /// Deletes the records that the leader has deleted, as far as they are committed here. Returns whether there were
     /// any. Called again whenever the high watermark moves.
-    pub fn follow_log_start(&mut self, jobs: &mut Vec<IoJob>) -> bool {
+    pub(crate) fn follow_log_start(&mut self, jobs: &mut Vec<IoJob>) -> bool {
         let before = self.log.deleted_end();
         let start = self
             .leader_log_start
@@ -88,7 +88,7 @@ impl Partition {
     /// Truncates this log after a divergence. `end` is the end of `epoch` in the leader's log. With `keep_ms`, the
     /// present time, committed or acknowledged records are set aside.
     #[cold]
-    pub fn truncate_to_leader(
+    pub(crate) fn truncate_to_leader(
         &mut self,
         (epoch, end): (i32, i64),
         keep_ms: Option<i64>,
@@ -146,7 +146,7 @@ impl Partition {
 
     /// Drops all records and restarts the log at `offset`. Used when the leader's log starts after the end of this one.
     #[cold]
-    pub fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<IoJob>) {
+    pub(crate) fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<IoJob>) {
         self.log.truncate_fully_and_start_at(offset, jobs);
         if (self.log.log_start_offset(), self.log.log_end_offset()) != (offset, offset) {
             // The log is being closed, and stays as it is.

@@ -13,7 +13,7 @@ impl Partition {
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if they do not follow on this log.
-    pub fn append_mirrored(
+    pub(crate) fn append_mirrored(
         &mut self,
         mut batches: Vec<Batch>,
         from: i64,
@@ -50,7 +50,7 @@ impl Partition {
     }
 
     /// Sets the records from `end` on aside, as a leader or as a follower.
-    pub fn rewind(&mut self, end: i64, now_ms: i64, jobs: &mut Vec<IoJob>) {
+    pub(crate) fn rewind(&mut self, end: i64, now_ms: i64, jobs: &mut Vec<IoJob>) {
         let log = name(&self.topic, self.log.key());
         tracing::warn!(
             "the standby's link ends {log} at offset {end}: any later records move to {LOSSES_DIR} (see `klamm lost`)"
@@ -60,7 +60,7 @@ impl Partition {
     }
 
     /// Truncates the log at `end`, as a leader or as a follower.
-    pub fn discard_from(&mut self, end: i64, jobs: &mut Vec<IoJob>) {
+    pub(crate) fn discard_from(&mut self, end: i64, jobs: &mut Vec<IoJob>) {
         match end <= self.log.log_start_offset() {
             true => self.truncate_fully_and_start_at(end, jobs),
             false => self.log.truncate_to(end, jobs),
@@ -77,7 +77,7 @@ impl Partition {
 
     /// Aborts the open transactions of a partition that has stopped being a mirror. Their coordinators are in the other
     /// cluster, so nothing would ever end them here.
-    pub fn abort_mirrored(&mut self, now_ms: i64, jobs: &mut Vec<IoJob>) {
+    pub(crate) fn abort_mirrored(&mut self, now_ms: i64, jobs: &mut Vec<IoJob>) {
         let open: Vec<ProducerState> = self.log.open_transactions().collect();
         for open in open {
             let marker = Marker {

@@ -25,7 +25,7 @@ pub(super) struct PendingTransaction {
 
 impl Partition {
     /// Appends a checked batch of a producer, unless it is a retry and already in the log.
-    pub fn append_produced(
+    pub(crate) fn append_produced(
         &mut self,
         inspected: ValidatedBatch,
         must_verify: bool,
@@ -84,7 +84,7 @@ impl Partition {
     }
 
     /// The first offset of this leader epoch, if records that a consumer has read may have had it before.
-    pub fn reused_offset(&self) -> Option<i64> {
+    pub(crate) fn reused_offset(&self) -> Option<i64> {
         let may_have_lost = self.leads_after_loss
             || (self.epoch_loss.is_disk_in_doubt && !self.config.sync_before_acknowledging());
         let loss_offset = may_have_lost.then(|| self.log.leader_epochs().loss_offset())??;
@@ -93,7 +93,11 @@ impl Partition {
 
     /// Refuses a transactional batch that follows lost ones, which may be of its transaction. UNKNOWN_PRODUCER_ID makes
     /// clients abort and take a new epoch; OUT_OF_ORDER_SEQUENCE_NUMBER is fatal to librdkafka.
-    pub fn check_transaction_gap(&self, header: &BatchHeader, elapsed_ms: u64) -> Result<(), BatchRejection> {
+    pub(crate) fn check_transaction_gap(
+        &self,
+        header: &BatchHeader,
+        elapsed_ms: u64,
+    ) -> Result<(), BatchRejection> {
         // A producer whose batches are all lost looks like one that has expired, so it is refused only for a while.
         let is_forgotten = || {
             self.leads_after_loss
@@ -124,7 +128,7 @@ impl Partition {
 
     /// Whether this batch would begin a transaction here, so that the coordinator has to verify it. If so, records the
     /// pending transaction: no later batch may be appended before it.
-    pub fn begins_transaction(&mut self, header: &BatchHeader, now_ms: i64) -> bool {
+    pub(crate) fn begins_transaction(&mut self, header: &BatchHeader, now_ms: i64) -> bool {
         if self.has_open_transaction(header) {
             return false;
         }
@@ -172,7 +176,7 @@ impl Partition {
     }
 
     /// Whether a transaction marker may be appended.
-    pub fn check_marker(&self, marker: &Marker) -> Result<(), ErrorCode> {
+    pub(crate) fn check_marker(&self, marker: &Marker) -> Result<(), ErrorCode> {
         // No producer has a negative id or epoch, but the log would keep its state for ever.
         if marker.producer_id < 0 || marker.producer_epoch < 0 {
             return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
@@ -188,7 +192,7 @@ impl Partition {
     }
 
     /// Appends a transaction marker that [`Partition::check_marker`] has accepted.
-    pub fn append_marker(
+    pub(crate) fn append_marker(
         &mut self,
         marker: &Marker,
         now_ms: i64,

@@ -12,7 +12,7 @@ pub(crate) struct BackgroundSyncState {
 
 impl BackgroundSyncState {
     /// Called after any sync of the log.
-    pub fn on_synced(&mut self, synced_end: i64, now_ms: u64) {
+    pub(crate) fn on_synced(&mut self, synced_end: i64, now_ms: u64) {
         if self.end_offset.take_if(|end| *end <= synced_end).is_some() {
             self.finished_ms = now_ms;
         }

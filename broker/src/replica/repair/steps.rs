@@ -108,7 +108,11 @@ impl Replicas {
     }
 
     /// Handles another replica's response, or the failure to reach it.
-    pub fn on_repair_reply(&mut self, cx: &mut Context, response: Result<PeerResponse, ConnectionError>) {
+    pub(crate) fn on_repair_reply(
+        &mut self,
+        cx: &mut Context,
+        response: Result<PeerResponse, ConnectionError>,
+    ) {
         self.on_repair_batches(cx, fetched_batches(response));
     }
 
@@ -233,7 +237,7 @@ impl Replicas {
     }
 
     /// Handles the result of a step's job.
-    pub fn on_repair_step(&mut self, cx: &mut Context, key: LogKey, result: io::Result<RepairResult>) {
+    pub(crate) fn on_repair_step(&mut self, cx: &mut Context, key: LogKey, result: io::Result<RepairResult>) {
         let Some(repair) = self.repairs.all.get_mut(&key).filter(|repair| !repair.is_dropped) else {
             return self.end_step(cx, key, false);
         };

@@ -204,12 +204,12 @@ impl BlockCache {
         });
     }
 
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 
     /// Whether another download fits without evicting a block that a reader still needs.
-    pub fn has_capacity(&mut self, bytes_max: usize, now_ms: u64) -> bool {
+    pub(crate) fn has_capacity(&mut self, bytes_max: usize, now_ms: u64) -> bool {
         let capacity = bytes_max.saturating_sub((self.running.len() + 1) * EXPECTED_BYTES);
         if self.running.len() * EXPECTED_BYTES >= bytes_max || now_ms < self.full_ms {
             return false;
@@ -240,7 +240,13 @@ impl BlockCache {
     }
 
     /// Handles the end of a download. Returns whether a reader waits for it.
-    pub fn end(&mut self, number: u64, block: Option<TierBlock>, bytes_max: usize, now_ms: u64) -> bool {
+    pub(crate) fn end(
+        &mut self,
+        number: u64,
+        block: Option<TierBlock>,
+        bytes_max: usize,
+        now_ms: u64,
+    ) -> bool {
         let Some(load) = self.running.remove(&number) else {
             return false;
         };
@@ -282,7 +288,7 @@ impl BlockCache {
     }
 
     /// Frees the blocks of readers that have left.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         let unused = self
             .blocks
             .iter()

@@ -73,7 +73,7 @@ impl Partition {
 
 impl CompactionScheduler {
     /// The policy of a compaction that should begin.
-    pub fn due(&self, cx: &Context, partition: &Partition) -> Option<CompactionPolicy> {
+    pub(crate) fn due(&self, cx: &Context, partition: &Partition) -> Option<CompactionPolicy> {
         let (policy, pointer) = policy(cx, partition).zip(partition.pointer())?;
         let is_early = self.not_before.as_deref().is_some_and(|(seen, under, due_ms)| {
             (seen, *under) == (pointer, policy) && cx.now.unix_ms < *due_ms
@@ -83,7 +83,12 @@ impl CompactionScheduler {
     }
 
     /// Begins a compaction if one is due, and returns the pointer that it begins with.
-    pub fn begin(&mut self, cx: &Context, partition: &Partition, turn: &Arc<()>) -> Option<TierPointer> {
+    pub(crate) fn begin(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+        turn: &Arc<()>,
+    ) -> Option<TierPointer> {
         let (policy, pointer) = (self.due(cx, partition)?, *partition.pointer()?);
         let memory_bytes = key_memory_bytes(cx);
         let (topic, min_local_start) = (&partition.topic, min_local_start(cx, partition));
@@ -105,7 +110,7 @@ impl CompactionScheduler {
 
     /// Handles the end of a step; `stepped` is `None` if it has failed. Returns the change that has to be committed, if
     /// any.
-    pub fn on_step(
+    pub(crate) fn on_step(
         &mut self,
         cx: &Context,
         partition: &Partition,

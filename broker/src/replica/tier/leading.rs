@@ -160,7 +160,7 @@ pub(super) fn lag(partition: &Partition, pointer: &TierPointer, now_ms: i64) -> 
 
 impl TierLeader {
     /// The state of a newly elected leader.
-    pub fn new(pointer: Option<&TierPointer>) -> TierLeader {
+    pub(crate) fn new(pointer: Option<&TierPointer>) -> TierLeader {
         TierLeader {
             orphans_up_to: pointer.map(|pointer| pointer.end),
             ..TierLeader::default()
@@ -168,7 +168,12 @@ impl TierLeader {
     }
 
     /// Where the log on the disk should start, and whether to close its active segment so that it can be deleted.
-    pub fn local_start(&mut self, cx: &Context, partition: &Partition, pointer: &TierPointer) -> (i64, bool) {
+    pub(crate) fn local_start(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+        pointer: &TierPointer,
+    ) -> (i64, bool) {
         let (mut start, mut closes) = (pointer.start, false);
         let locally_expired = partition
             .config
@@ -191,7 +196,7 @@ impl TierLeader {
     }
 
     /// The change that the controller should commit, if any.
-    pub fn step(&mut self, cx: &Context, partition: &Partition) -> Option<TierStep> {
+    pub(crate) fn step(&mut self, cx: &Context, partition: &Partition) -> Option<TierStep> {
         let (local, now_ms) = (partition.log.log_start_offset(), cx.now.unix_ms);
         let committed = match (&partition.tier, partition.config.tier) {
             (None, None) => return None,
@@ -238,7 +243,7 @@ impl TierLeader {
     }
 
     /// Plans a sweep if the last one may have left something.
-    pub fn plan_sweep(&mut self, cx: &Context, pointer: &TierPointer) {
+    pub(crate) fn plan_sweep(&mut self, cx: &Context, pointer: &TierPointer) {
         let is_replaced = pointer.generation > self.swept.2;
         let has_garbage = is_replaced
             || pointer.start > self.swept.0
@@ -263,7 +268,7 @@ impl TierLeader {
     }
 
     /// Handles the end of a step of the sweep.
-    pub fn on_swept(&mut self, after: Option<String>) {
+    pub(crate) fn on_swept(&mut self, after: Option<String>) {
         self.sweep = self
             .sweep
             .take()
@@ -273,7 +278,7 @@ impl TierLeader {
 
     /// Handles a failed job. A sweep is restarted later with the pointer of that time, so that it delays no upload. A
     /// trim is postponed too, as the upload may remove the cause of its failure.
-    pub fn on_failed(&mut self, cx: &Context) {
+    pub(crate) fn on_failed(&mut self, cx: &Context) {
         if self.latest == LastJob::Trim {
             self.trim_ms = self
                 .pause_ms
@@ -290,7 +295,7 @@ impl TierLeader {
     }
 
     /// Whether [`TierLeader::task`] would return a task.
-    pub fn has_task(&self, cx: &Context, partition: &Partition, pointer: &TierPointer) -> bool {
+    pub(crate) fn has_task(&self, cx: &Context, partition: &Partition, pointer: &TierPointer) -> bool {
         cx.now.elapsed_ms >= self.pause_ms
             && self.uploaded.is_none()
             && self.trimmed.is_none()
@@ -313,7 +318,7 @@ impl TierLeader {
     }
 
     /// The next work for the bucket.
-    pub fn task(&mut self, cx: &mut Context, partition: &Partition, tier: Tier) -> Option<Task> {
+    pub(crate) fn task(&mut self, cx: &mut Context, partition: &Partition, tier: Tier) -> Option<Task> {
         let (pointer, latest) = (tier.pointer, std::mem::take(&mut self.latest));
         if let Some(retention) = self.retention(cx, partition, &pointer) {
             (self.trim_ms, self.latest) = (after_interval_ms(cx), LastJob::Trim);

@@ -166,7 +166,7 @@ fn quota(rate: u64) -> RateLimit {
 }
 
 impl TierManager {
-    pub fn cache(&self) -> LeafMutex<BlockCache> {
+    pub(crate) fn cache(&self) -> LeafMutex<BlockCache> {
         self.cache.clone()
     }
 
@@ -186,7 +186,7 @@ impl TierManager {
         self.bucket.is_some() || !self.work.is_empty()
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let maintenance_ms = self.is_used().then_some(self.maintenance_ms);
         let owner_ms = self.owner.as_ref().and_then(BucketOwnership::next_deadline_ms);
         earliest([self.due.first_ms(), self.throttled_ms, maintenance_ms, owner_ms])
@@ -214,7 +214,7 @@ impl TierManager {
 
     /// Schedules a follower to restart its log at the tier's end. The follower is behind that offset, and its leader no
     /// longer has the records on its disk or need not send them.
-    pub fn join(&mut self, key: LogKey, now_ms: u64) {
+    pub(crate) fn join(&mut self, key: LogKey, now_ms: u64) {
         self.schedule_check(key, now_ms).joins = true;
     }
 
@@ -293,19 +293,19 @@ impl Partition {
 
 impl Replicas {
     /// Call before the first event. Returns the bucket that writes only while this cluster owns its prefix.
-    pub fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
+    pub(crate) fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         let owner = self.tiers.owner.insert(BucketOwnership::new(bucket));
         self.tiers.bucket = Some(owner.guarded.clone());
         self.tiers.bucket()
     }
 
     /// The state of this cluster's claim on the bucket; `None` without a bucket.
-    pub fn bucket_owner(&mut self) -> Option<&mut BucketOwnership> {
+    pub(crate) fn bucket_owner(&mut self) -> Option<&mut BucketOwnership> {
         self.tiers.owner.as_mut()
     }
 
     /// Whether uploads and deletions may begin.
-    pub fn may_write_to_bucket(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn may_write_to_bucket(&mut self, cx: &mut Context) -> bool {
         if let Some(owner) = &mut self.tiers.owner {
             owner.poll(cx);
         }
@@ -313,12 +313,12 @@ impl Replicas {
     }
 
     /// Whether another cluster, or another copy of this one, owns the prefix in the bucket.
-    pub fn bucket_has_other_owner(&self) -> bool {
+    pub(crate) fn bucket_has_other_owner(&self) -> bool {
         matches!(&self.tiers.owner, Some(owner) if owner.is_refused())
     }
 
     /// The tier's metrics; `None` if this broker does not use tiered storage.
-    pub fn tier_metrics(&self, cx: &Context) -> Option<TierMetrics> {
+    pub(crate) fn tier_metrics(&self, cx: &Context) -> Option<TierMetrics> {
         let mut metrics = self.tiers.is_used().then(|| self.tiers.metrics.clone())?;
         for work in self.tiers.work.values() {
             metrics.bytes += work.bytes.0;
@@ -386,7 +386,7 @@ impl Replicas {
     }
 
     /// Does the work that is due, and starts jobs up to the concurrency limits.
-    pub fn poll_tiers(&mut self, cx: &mut Context) {
+    pub(crate) fn poll_tiers(&mut self, cx: &mut Context) {
         if !self.tiers.is_used() {
             return;
         }
@@ -424,7 +424,7 @@ impl Replicas {
 
     /// Called when the request to the controller has ended, with or without a response. The metadata shows what was
     /// committed.
-    pub fn on_tiers_decided(&mut self) {
+    pub(crate) fn on_tiers_decided(&mut self) {
         self.tiers.is_proposing = false;
     }
 
@@ -687,7 +687,7 @@ impl Replicas {
     }
 
     /// Handles the result of a job. Returns the partition if readers may find more in it now.
-    pub fn on_tier_job(&mut self, cx: &mut Context, done: TierDone) -> Option<LogKey> {
+    pub(crate) fn on_tier_job(&mut self, cx: &mut Context, done: TierDone) -> Option<LogKey> {
         let TierDone { key, number, .. } = done;
         self.on_read_faults(cx, done.faults);
         let (tiers, config, now_ms) = (&mut self.tiers, cx.config.tier, cx.now.elapsed_ms);

@@ -24,7 +24,7 @@ pub(crate) struct CompactionProgress {
 impl CompactionProgress {
     /// The offset before which compaction may have removed records since `earlier`. It is `i64::MAX` if any record may
     /// be gone, as after a compaction in the tier.
-    pub fn removed_before(self, earlier: CompactionProgress) -> i64 {
+    pub(crate) fn removed_before(self, earlier: CompactionProgress) -> i64 {
         // After a compaction that has failed halfway, the log counts as not compacted.
         match self.tier_generation == earlier.tier_generation && self.compacted_to >= earlier.compacted_to {
             true => self.compacted_to,
@@ -35,11 +35,11 @@ impl CompactionProgress {
 
 impl Partition {
     /// The committed pointer to the partition's objects in the bucket; `None` if it has no tier.
-    pub fn pointer(&self) -> Option<&TierPointer> {
+    pub(crate) fn pointer(&self) -> Option<&TierPointer> {
         self.tier.as_ref().map(|tier| &tier.committed.pointer)
     }
 
-    pub fn compaction_progress(&self) -> CompactionProgress {
+    pub(crate) fn compaction_progress(&self) -> CompactionProgress {
         CompactionProgress {
             compacted_to: self.log.compacted_to(),
             tier_generation: self.pointer().map(|pointer| pointer.generation),
@@ -47,7 +47,7 @@ impl Partition {
     }
 
     /// The first offset that clients can read.
-    pub fn start_offset(&self) -> i64 {
+    pub(crate) fn start_offset(&self) -> i64 {
         let local = self.log.log_start_offset();
         match self.pointer() {
             None => self.lost_end().unwrap_or(local),
@@ -58,7 +58,7 @@ impl Partition {
     }
 
     /// The log start offset once all DeleteRecords so far are committed.
-    pub fn deleting_to(&self) -> i64 {
+    pub(crate) fn deleting_to(&self) -> i64 {
         self.start_offset().max(self.requested_start())
     }
 
@@ -82,7 +82,7 @@ impl Partition {
     }
 
     /// Whether this offset is only in the bucket.
-    pub fn is_remote_only(&self, offset: i64) -> bool {
+    pub(crate) fn is_remote_only(&self, offset: i64) -> bool {
         let local = self.log.log_start_offset();
         self.pointer()
             .is_some_and(|pointer| !pointer.is_empty() && offset < local.min(pointer.end))
@@ -111,7 +111,7 @@ pub(crate) enum ReadPurpose {
 }
 
 impl ReadPurpose {
-    pub fn of(is_committed: bool) -> ReadPurpose {
+    pub(crate) fn of(is_committed: bool) -> ReadPurpose {
         if is_committed {
             ReadPurpose::Committed
         } else {
@@ -122,12 +122,12 @@ impl ReadPurpose {
 
 impl ReplicaShard {
     /// Whether readers have asked for downloads that have not begun.
-    pub fn awaits_downloads(&self) -> bool {
+    pub(crate) fn awaits_downloads(&self) -> bool {
         self.has_read_tier.take() && self.downloads.lock().has_queued()
     }
 
     /// Where a read of this many records ends, if they are in the log's tail or in a downloaded block.
-    pub fn end_in_memory(
+    pub(crate) fn end_in_memory(
         &self,
         (key, partition): (LogKey, &Partition),
         from: i64,
@@ -147,7 +147,7 @@ impl ReplicaShard {
     /// Reads records of either tier. With [`ReadPurpose::Committed`], also finds the aborted transactions among them, if
     /// there may be any. Records that have to be downloaded are left out; readers that wait for the partition are woken
     /// later.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         cx: &Context,
         (key, partition): (LogKey, &Partition),
@@ -217,7 +217,7 @@ impl ReplicaShard {
 
 impl Replicas {
     /// Looks up an offset by time, in both tiers.
-    pub fn find(
+    pub(crate) fn find(
         &self,
         cx: &Context,
         (key, partition): (LogKey, &Partition),

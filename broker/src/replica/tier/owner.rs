@@ -88,7 +88,7 @@ fn is_known_backup(newest: &BackupName, state: &BackupChanged) -> bool {
 }
 
 impl BucketOwnership {
-    pub fn new(bucket: Arc<dyn Bucket>) -> BucketOwnership {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> BucketOwnership {
         BucketOwnership {
             guarded: Arc::new(FencedBucket::new(Arc::clone(&bucket))),
             bucket,
@@ -115,30 +115,30 @@ impl BucketOwnership {
     }
 
     /// Whether uploads and deletions may begin. Each of them still reads the mark.
-    pub fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         self.may_write
     }
 
     /// Makes this cluster take over the prefix from its current owner, at an operator's request.
-    pub fn take_over(&mut self) {
+    pub(crate) fn take_over(&mut self) {
         (self.takes_over, self.seen) = (true, None);
         if self.step == OwnershipCheckStep::Idle {
             self.due_ms = 0;
         }
     }
 
-    pub fn is_taking_over(&self) -> bool {
+    pub(crate) fn is_taking_over(&self) -> bool {
         self.takes_over
     }
 
     /// Whether the marker in the bucket names another owner.
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.is_refused
     }
 
     /// The message for the operator if the prefix belongs, or probably belongs, to another cluster or another copy of
     /// this one.
-    pub fn refusal(&self, cx: &Context) -> Option<String> {
+    pub(crate) fn refusal(&self, cx: &Context) -> Option<String> {
         let is_overdue = self
             .waits_ms
             .is_some_and(|since_ms| since_ms + WARN_AFTER_MS <= cx.now.elapsed_ms);
@@ -157,11 +157,11 @@ impl BucketOwnership {
     }
 
     /// Why the latest step of the steward has failed.
-    pub fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         match self.step {
             OwnershipCheckStep::Idle => self.is_steward.then_some(self.due_ms),
             OwnershipCheckStep::Proposing(_) => Some(self.due_ms),
@@ -169,7 +169,7 @@ impl BucketOwnership {
         }
     }
 
-    pub fn poll(&mut self, cx: &mut Context) {
+    pub(crate) fn poll(&mut self, cx: &mut Context) {
         let (seen, now_ms) = (Some((cx.metadata_index, cx.broker_epoch)), cx.now.elapsed_ms);
         if self.seen != seen {
             self.seen = seen;
@@ -250,7 +250,7 @@ impl BucketOwnership {
         result.ok()
     }
 
-    pub fn on_read(&mut self, cx: &mut Context, result: Result<OwnerState, TierError>) {
+    pub(crate) fn on_read(&mut self, cx: &mut Context, result: Result<OwnerState, TierError>) {
         let OwnershipCheckStep::Reading(began_ms) = self.step else {
             return;
         };
@@ -304,7 +304,7 @@ impl BucketOwnership {
         }
     }
 
-    pub fn on_written(&mut self, cx: &Context, result: Result<bool, TierError>) {
+    pub(crate) fn on_written(&mut self, cx: &Context, result: Result<bool, TierError>) {
         let step = self.step;
         if self.end(cx, result) != Some(true) {
             return;
@@ -370,7 +370,7 @@ impl BucketOwnership {
     }
 
     /// Whether the mark is being replaced. A write that began now might find the prefix without a mark.
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.step == OwnershipCheckStep::Writing
     }
 }

@@ -8,9 +8,11 @@ use crate::config::ShareRules;
 
 impl ShareWindow {
     /// The states of the records before `log_end`. Each offset that was not read yet counts as a record.
-    pub fn status(&self, log_end: i64, retention_ms: Option<u64>, unix_ms: i64) -> QueueStatus {
-        let mut status = QueueStatus::default();
-        status.locked = self.count(RecordState::is_locked);
+    pub(crate) fn status(&self, log_end: i64, retention_ms: Option<u64>, unix_ms: i64) -> QueueStatus {
+        let mut status = QueueStatus {
+            locked: self.count(RecordState::is_locked),
+            ..QueueStatus::default()
+        };
         let undelivered = self.count_available_before(self.end) + (log_end - self.end).max(0);
         // A group that holds nothing back reads no labels, so all of its undelivered records are due.
         if !self.holds().any() {
@@ -35,12 +37,12 @@ impl ShareWindow {
 
     /// Whether waiting records take 95 % of the window's limit. A test for 100 % would seldom hold, since working
     /// members free a little all the time.
-    pub fn is_schedule_full(&self) -> bool {
+    pub(crate) fn is_schedule_full(&self) -> bool {
         self.held.schedule.count() >= UNFINISHED_RECORDS_MAX / 100 * 95
     }
 
     /// Whether there are records that members would get with a higher `share.partition.max.record.locks`.
-    pub fn lacks_locks(&self, rules: &ShareRules, log_end: i64) -> bool {
+    pub(crate) fn lacks_locks(&self, rules: &ShareRules, log_end: i64) -> bool {
         (self.end < log_end || self.count_available_before(self.end) > 0) && self.next_offset(rules).is_none()
     }
 

@@ -40,23 +40,23 @@ pub(super) struct HeldRecords {
 
 impl ShareWindow {
     /// Makes a new or restored window hold records back for these reasons.
-    pub fn with_holds(mut self, holds: ShareHolds) -> ShareWindow {
+    pub(crate) fn with_holds(mut self, holds: ShareHolds) -> ShareWindow {
         self.held.holds = holds;
         self
     }
 
     /// Why it holds records back.
-    pub fn holds(&self) -> ShareHolds {
+    pub(crate) fn holds(&self) -> ShareHolds {
         self.held.holds
     }
 
     /// When the next record is due, in milliseconds since 1970.
-    pub fn next_due_ms(&self) -> Option<i64> {
+    pub(crate) fn next_due_ms(&self) -> Option<i64> {
         self.held.schedule.next_due_ms()
     }
 
     /// The records whose labels it needs next.
-    pub fn unlabelled(&self, rules: &ShareRules) -> Option<UnlabelledRange> {
+    pub(crate) fn unlabelled(&self, rules: &ShareRules) -> Option<UnlabelledRange> {
         let holds = Some(self.holds()).filter(|holds| holds.any())?;
         let first = self.first_unlabelled();
         let count = match first < self.end {
@@ -67,7 +67,7 @@ impl ShareWindow {
     }
 
     /// Stores the labels of records that were read from `from` on.
-    pub fn label(
+    pub(crate) fn label(
         &mut self,
         rules: &ShareRules,
         (from, batches): (i64, &[FetchedBatch]),
@@ -97,7 +97,7 @@ impl ShareWindow {
 
     /// After a compaction, marks the waiting records that it may have removed as unverified. While some from an earlier
     /// compaction are still unverified, it does nothing, and a later call notes this one.
-    pub fn on_compaction(&mut self, compaction: CompactionProgress) {
+    pub(crate) fn on_compaction(&mut self, compaction: CompactionProgress) {
         if compaction != self.held.compaction && !self.has_unverified() {
             let removed_before = compaction.removed_before(self.held.compaction);
             self.held.unverified = self.start..removed_before.min(self.held.labelled_to);
@@ -106,7 +106,7 @@ impl ShareWindow {
     }
 
     /// Whether compaction may have removed a waiting record.
-    pub fn has_unverified(&self) -> bool {
+    pub(crate) fn has_unverified(&self) -> bool {
         self.held
             .schedule
             .waiting_in(&self.held.unverified)
@@ -116,7 +116,7 @@ impl ShareWindow {
 
     /// The range to read next to verify waiting records: from the first unverified one, as far as they lie close
     /// together.
-    pub fn unverified(&self) -> Option<Range<i64>> {
+    pub(crate) fn unverified(&self) -> Option<Range<i64>> {
         let mut waiting = self.held.schedule.waiting_in(&self.held.unverified);
         let first = waiting.next()?;
         let mut last = first;
@@ -128,7 +128,7 @@ impl ShareWindow {
 
     /// Archives the records that are missing in the batches that were read from `from` on, and counts the offsets up to
     /// the end of these batches as verified.
-    pub fn verify(&mut self, from: i64, batches: &[FetchedBatch]) {
+    pub(crate) fn verify(&mut self, from: i64, batches: &[FetchedBatch]) {
         // With a capacity of 0, this only archives.
         self.extend_with_batches(0, self.end, from, batches);
         self.held.unverified.start = batches.last().map_or(from, |batch| batch.last).saturating_add(1);
@@ -136,7 +136,7 @@ impl ShareWindow {
     }
 
     /// Makes the records available that are due at this time, in milliseconds since 1970.
-    pub fn advance_clock(&mut self, unix_ms: i64) {
+    pub(crate) fn advance_clock(&mut self, unix_ms: i64) {
         let freed = self.held.schedule.advance_clock(unix_ms);
         self.make_available(&freed);
     }
@@ -144,7 +144,7 @@ impl ShareWindow {
     /// Records that the share coordinator has stored what [`ShareWindow::take_unsaved`] returned last. Only then may
     /// the successors of finished records be delivered. Otherwise the next leader could deliver a record after its
     /// successor.
-    pub fn stored(&mut self) {
+    pub(crate) fn stored(&mut self) {
         let finished = std::mem::take(&mut self.held.finishing).into_iter();
         let freed = finished.flat_map(|offsets| self.held.schedule.finish(offsets));
         let freed: Vec<FreedRecord> = freed.collect();

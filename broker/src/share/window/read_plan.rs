@@ -18,7 +18,7 @@ pub(crate) struct ReadPlan {
 
 impl ReadPlan {
     /// Whether most of its offsets are of no use to the member.
-    pub fn is_scattered(&self) -> bool {
+    pub(crate) fn is_scattered(&self) -> bool {
         (self.end - self.first) / SCATTERED_OFFSETS > self.records
     }
 }
@@ -26,7 +26,7 @@ impl ReadPlan {
 impl ShareWindow {
     /// Chooses up to `wanted` records before `log_end`: first the available ones of the window, then those after it.
     /// `None` if the member can get none.
-    pub fn plan_read(&self, rules: &ShareRules, wanted: i64, log_end: i64) -> Option<ReadPlan> {
+    pub(crate) fn plan_read(&self, rules: &ShareRules, wanted: i64, log_end: i64) -> Option<ReadPlan> {
         let mut wanted = wanted.min(self.locks_left(rules));
         let runs = self.runs.iter();
         let mut available = runs

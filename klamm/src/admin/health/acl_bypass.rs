@@ -10,7 +10,7 @@ static BYPASSES: OnceLock<Vec<AclBypass>> = OnceLock::new();
 
 /// A setting with users who are no super users, and yet have all rights in Connect and SQL.
 #[derive(Clone, Debug)]
-pub struct AclBypass {
+pub(crate) struct AclBypass {
     pub setting: &'static str,
     pub users: Vec<String>,
 }
@@ -27,7 +27,7 @@ impl AclBypass {
 }
 
 /// Takes note of the broker's settings at its start.
-pub fn publish(bypasses: Vec<AclBypass>) {
+pub(crate) fn publish(bypasses: Vec<AclBypass>) {
     for bypass in BYPASSES.get_or_init(|| bypasses) {
         tracing::warn!("{} {ADVICE}", bypass.description(false));
     }

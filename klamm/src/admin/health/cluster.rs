@@ -22,7 +22,7 @@ use super::node_signature::{NodeKeys, SKEW_MINUTES_MAX, now_seconds};
 use crate::admin::accounts::{PartAccounts, TaskAccount};
 
 /// Where a node asks another for its own problems.
-pub const NODE_PATH: &str = "/health/node";
+pub(crate) const NODE_PATH: &str = "/health/node";
 
 /// How long another node may take to respond.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const UNKNOWN_PORT: &str = "its admin port is unknown, or listens only on localh
 
 /// How this node reaches the admin ports of the others.
 #[derive(Default)]
-pub struct AdminPeers {
+pub(crate) struct AdminPeers {
     /// `klamm.admin.peers`.
     pub listed: Vec<Listener>,
     /// Without that list, each node's host is expected to have the scheme and port of this listener.
@@ -42,7 +42,7 @@ pub struct AdminPeers {
 
 /// The problems that one node knows of, or all nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HealthReport {
+pub(crate) struct HealthReport {
     cluster_id: String,
     /// The node that has made the report.
     node: i32,
@@ -63,7 +63,7 @@ struct NodeStatus {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ReportedProblem {
+pub(crate) struct ReportedProblem {
     name: String,
     problem: String,
     advice: String,
@@ -76,7 +76,7 @@ pub struct ReportedProblem {
 type PeerReports = BTreeMap<String, Result<HealthReport, String>>;
 
 impl HealthReport {
-    pub fn of_node(
+    pub(crate) fn of_node(
         cluster_id: String,
         node: i32,
         mut problems: Vec<ReportedProblem>,
@@ -98,16 +98,16 @@ impl HealthReport {
     }
 
     /// Whether it has the reports of all nodes that were asked.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.nodes.iter().all(|node| node.error.is_none())
     }
 
-    pub fn accounts(&self, now_ms: i64) -> PartAccounts {
+    pub(crate) fn accounts(&self, now_ms: i64) -> PartAccounts {
         PartAccounts::sum(&self.accounts, now_ms)
     }
 
     /// The response for users, with a problem for each loss. Such a problem is one of a part, and of no node.
-    pub fn json(&self, now_ms: i64) -> Value {
+    pub(crate) fn json(&self, now_ms: i64) -> Value {
         let mut problems = Vec::from_iter(self.problems.iter().map(|problem| json!(problem)));
         let own = problems.len();
         self.accounts(now_ms).add_problems(&mut problems, now_ms);
@@ -174,13 +174,13 @@ impl HealthReport {
 
 /// Asks the other nodes. Clones share the responses: one set without names, and one with them.
 #[derive(Clone)]
-pub struct PeerHealth {
+pub(crate) struct PeerHealth {
     peers: Arc<AdminPeers>,
     reports: [CachedValue<PeerReports>; 2],
 }
 
 impl PeerHealth {
-    pub fn new(peers: AdminPeers) -> PeerHealth {
+    pub(crate) fn new(peers: AdminPeers) -> PeerHealth {
         PeerHealth {
             peers: Arc::new(peers),
             reports: Default::default(),
@@ -188,7 +188,7 @@ impl PeerHealth {
     }
 
     /// Makes this node's report that of the cluster.
-    pub async fn complete(&self, report: &mut HealthReport, image: &MetadataImage, with_names: bool) {
+    pub(crate) async fn complete(&self, report: &mut HealthReport, image: &MetadataImage, with_names: bool) {
         let expected = self.peers.own.as_ref().filter(|_| self.peers.listed.is_empty());
         let controllers = image
             .voters

@@ -5,7 +5,7 @@ use klamm_http::{WorkKind, WorkStatus};
 
 /// Reports the connectors whose copies differ from their sources, and the tables whose updates fail because of one. `report`
 /// takes the name, description and advice of a problem.
-pub fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str, String, &'static str)) {
+pub(crate) fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str, String, &'static str)) {
     let connectors = work.iter().filter(|one| one.kind == WorkKind::Connector);
     for connector in connectors.clone() {
         for warning in rejected_updates(&connector.name) {

@@ -2,19 +2,19 @@
 //!
 //! Alert rules (`packaging/prometheus/alerts.yml`) have the same names and limits.
 
-pub mod acl_bypass;
-pub mod cluster;
+pub(crate) mod acl_bypass;
+pub(crate) mod cluster;
 #[cfg(feature = "connect")]
-pub mod connectors;
-pub mod failures;
-pub mod identity_providers;
-pub mod node_signature;
+pub(crate) mod connectors;
+pub(crate) mod failures;
+pub(crate) mod identity_providers;
+pub(crate) mod node_signature;
 #[cfg(feature = "sql")]
-pub mod queries;
-pub mod readiness;
-pub mod state_memory;
-pub mod unapplied_secrets;
-pub mod voters;
+pub(crate) mod queries;
+pub(crate) mod readiness;
+pub(crate) mod state_memory;
+pub(crate) mod unapplied_secrets;
+pub(crate) mod voters;
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ use super::metrics::process::Process;
 
 /// A problem that an operator should know of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub(crate) struct Problem {
     /// Its name, which is also that of its alert.
     pub name: &'static str,
     /// A description of the problem.
@@ -63,7 +63,7 @@ const TOPICS_MAX: usize = 10;
 type ReportProblem<'a> = &'a mut dyn FnMut(&'static str, String, &'static str);
 
 /// All problems, the most important first.
-pub fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Problem> {
+pub(crate) fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut report = |name, what, advice| {
         found.push(Problem {

@@ -12,16 +12,16 @@ use klamm_security::{Secret, Token};
 use klamm_support::clock::unix_ms;
 
 /// How far the time of a signature may be from the receiver's clock.
-pub const SKEW_MINUTES_MAX: u64 = 15;
+pub(crate) const SKEW_MINUTES_MAX: u64 = 15;
 
 /// A request is signed with several keys, since two nodes' metadata differ while a broker restarts.
 const SIGNATURES_MAX: usize = 3;
 
 /// The keys of a cluster's brokers, those of active ones first.
-pub struct NodeKeys(Vec<(i32, Secret)>);
+pub(crate) struct NodeKeys(Vec<(i32, Secret)>);
 
 impl NodeKeys {
-    pub fn of(image: &MetadataImage) -> NodeKeys {
+    pub(crate) fn of(image: &MetadataImage) -> NodeKeys {
         let secret = image
             .brokers()
             .filter(|broker| is_secret_incarnation(broker.incarnation));
@@ -34,7 +34,7 @@ impl NodeKeys {
     }
 
     /// The query of a request for a node's problems.
-    pub fn sign(&self, with_names: bool, now_seconds: u64) -> String {
+    pub(crate) fn sign(&self, with_names: bool, now_seconds: u64) -> String {
         let signed = format!("names={with_names}&time={now_seconds}");
         let keys = self.0.iter().take(SIGNATURES_MAX);
         let signatures = keys.map(|(id, key)| format!("{id}.{}", signature(key, &signed).reveal()));
@@ -42,7 +42,7 @@ impl NodeKeys {
     }
 
     /// Whether the query asks for names; `None` unless a node of the cluster has signed it recently.
-    pub fn verify(&self, query: &str, now_seconds: u64) -> Option<bool> {
+    pub(crate) fn verify(&self, query: &str, now_seconds: u64) -> Option<bool> {
         let (signed, signatures) = query.split_once("&signatures=")?;
         let signatures = signatures.split(',').take(SIGNATURES_MAX);
         let signatures: BTreeMap<i32, &str> = signatures
@@ -71,7 +71,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The time for signatures.
-pub fn now_seconds() -> u64 {
+pub(crate) fn now_seconds() -> u64 {
     unix_ms().unsigned_abs() / 1000
 }
 

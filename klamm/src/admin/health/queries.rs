@@ -6,7 +6,7 @@ use klamm_http::{WorkKind, WorkStatus};
 const UNACCOUNTED: [&str; 2] = ["misplaced_key", "expired"];
 
 /// Reports the queries that are stalled, or drop rows for such a reason. `report` takes the name, description and advice of a problem.
-pub fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str, String, &'static str)) {
+pub(crate) fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str, String, &'static str)) {
     let queries = work.iter().filter(|one| one.kind == WorkKind::Query);
     let stalled = queries
         .clone()

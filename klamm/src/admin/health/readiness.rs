@@ -43,7 +43,7 @@ fn partitions_behind(snapshot: &MetricsSnapshot) -> usize {
 }
 
 /// The handler of `/health/in-sync`.
-pub fn in_sync<S>(observer: Observer, voters: VoterWatch) -> MethodRouter<S> {
+pub(crate) fn in_sync<S>(observer: Observer, voters: VoterWatch) -> MethodRouter<S> {
     get(get_in_sync).with_state((observer, voters, StartLatch::default()))
 }
 

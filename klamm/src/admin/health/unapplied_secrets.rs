@@ -88,7 +88,7 @@ pub(crate) fn count() -> usize {
 /// Compares the secrets until the process ends.
 ///
 /// Without mounted Secrets, it only logs the users once. There `klamm.users` often keeps a first password on purpose.
-pub async fn watch(observer: Observer, config: Arc<BrokerConfig>) {
+pub(crate) async fn watch(observer: Observer, config: Arc<BrokerConfig>) {
     let mut checker = SecretChecker {
         directories: directories(),
         ..SecretChecker::default()

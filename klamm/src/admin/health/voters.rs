@@ -18,14 +18,14 @@ const KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// Asks through this node, which forwards the request. Clones share the latest response.
 #[derive(Clone)]
-pub struct VoterWatch {
+pub(crate) struct VoterWatch {
     observer: Observer,
     options: Options,
     latest: Arc<Mutex<Option<(Instant, VoterStates)>>>,
 }
 
 impl VoterWatch {
-    pub fn new(observer: Observer, options: Options) -> VoterWatch {
+    pub(crate) fn new(observer: Observer, options: Options) -> VoterWatch {
         VoterWatch {
             observer,
             options,
@@ -34,7 +34,7 @@ impl VoterWatch {
     }
 
     /// The states of this moment. With the response, this node has all metadata that the controller had.
-    pub async fn call(&self) -> Option<VoterStates> {
+    pub(crate) async fn call(&self) -> Option<VoterStates> {
         let own = self.observer.standing().0.node_id;
         if self
             .observer
@@ -61,7 +61,7 @@ impl VoterWatch {
     }
 
     /// The states of this moment, or else recent ones.
-    pub async fn recent(&self) -> VoterKnowledge {
+    pub(crate) async fn recent(&self) -> VoterKnowledge {
         let asked = self.call().await;
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(states) = asked {

@@ -27,7 +27,7 @@ pub(crate) struct GroupPartition {
 }
 
 impl GroupPartition {
-    pub fn of(offset: &RemoteOffset) -> GroupPartition {
+    pub(crate) fn of(offset: &RemoteOffset) -> GroupPartition {
         GroupPartition {
             group: offset.group.clone(),
             topic_id: offset.topic_id,
@@ -107,7 +107,7 @@ impl TrackedBacklog {
 
 impl LagAges {
     /// Begins a scrape with all its backlogs, and forgets the others.
-    pub fn begin_scrape(&mut self, mut backlogs: Vec<(GroupPartition, Backlog)>, now_ms: i64) {
+    pub(crate) fn begin_scrape(&mut self, mut backlogs: Vec<(GroupPartition, Backlog)>, now_ms: i64) {
         // Of the partitions that join the rotation, one with many records is the most likely to be stuck.
         backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.records));
         let mut before = std::mem::take(&mut self.backlogs);
@@ -138,7 +138,7 @@ impl LagAges {
     }
 
     /// The partitions whose records have to be read, the most urgent first.
-    pub fn read_order(&self) -> Vec<GroupPartition> {
+    pub(crate) fn read_order(&self) -> Vec<GroupPartition> {
         let mut oldest: BTreeMap<(&Str, TopicId), (Option<i64>, i32)> = BTreeMap::new();
         for (key, tracked) in &self.backlogs {
             let candidate = (tracked.last_age_ms, key.partition);
@@ -169,7 +169,7 @@ impl LagAges {
     }
 
     /// Takes the result of a read, which ends the partition's turn.
-    pub fn on_read(&mut self, key: &GroupPartition, time: RecordTime, now_ms: i64) {
+    pub(crate) fn on_read(&mut self, key: &GroupPartition, time: RecordTime, now_ms: i64) {
         let turn = self.next_turn();
         if let Some(tracked) = self.backlogs.get_mut(key) {
             tracked.turn = turn;
@@ -178,7 +178,7 @@ impl LagAges {
         }
     }
 
-    pub fn age(&self, key: &GroupPartition, now_ms: i64) -> BacklogAge {
+    pub(crate) fn age(&self, key: &GroupPartition, now_ms: i64) -> BacklogAge {
         let Some(tracked) = self.backlogs.get(key) else {
             return BacklogAge::Unread(None);
         };

@@ -4,10 +4,10 @@ use klamm_broker::control_plane::metrics::{GroupLag, GroupMetrics};
 use klamm_broker::server::BrokerMetrics;
 
 /// The accepted lag of a group, in milliseconds.
-pub const LAG_MS_MAX: i64 = 5 * 60_000;
+pub(crate) const LAG_MS_MAX: i64 = 5 * 60_000;
 
 /// Whether a lag is a problem. A group without members has an alert of its own.
-pub fn is_behind(group: &GroupMetrics, lag: &GroupLag, now_ms: i64) -> bool {
+pub(crate) fn is_behind(group: &GroupMetrics, lag: &GroupLag, now_ms: i64) -> bool {
     group.members > 0
         && lag
             .oldest_ms
@@ -15,7 +15,7 @@ pub fn is_behind(group: &GroupMetrics, lag: &GroupLag, now_ms: i64) -> bool {
 }
 
 /// How many groups have such a lag.
-pub fn groups_behind(figures: &BrokerMetrics) -> usize {
+pub(crate) fn groups_behind(figures: &BrokerMetrics) -> usize {
     let groups = figures.snapshot.groups.iter();
     groups
         .filter(|group| group.lags.iter().any(|lag| is_behind(group, lag, figures.now_ms)))

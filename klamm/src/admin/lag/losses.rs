@@ -16,7 +16,7 @@ use super::ages::GroupPartition;
 use crate::admin::accounts::{PartKind, TaskAccount};
 
 #[derive(Default)]
-pub struct GroupLosses {
+pub(crate) struct GroupLosses {
     by_group: BTreeMap<Str, GroupLoss>,
 }
 
@@ -29,7 +29,7 @@ struct GroupLoss {
 
 impl GroupLosses {
     /// Whether the gap has offsets that are not counted yet.
-    pub fn is_new(&self, gap: &DeletedOffsets) -> bool {
+    pub(crate) fn is_new(&self, gap: &DeletedOffsets) -> bool {
         let commit = &gap.committed;
         let loss = self.by_group.get(&commit.group);
         let counted = loss.and_then(|loss| loss.counted.get(&GroupPartition::of(commit)));
@@ -38,7 +38,7 @@ impl GroupLosses {
     }
 
     /// Counts the new offsets of these gaps, and forgets the groups that the snapshot lacks.
-    pub fn observe(&mut self, snapshot: &MetricsSnapshot, gaps: Vec<DeletedOffsets>, now_ms: i64) {
+    pub(crate) fn observe(&mut self, snapshot: &MetricsSnapshot, gaps: Vec<DeletedOffsets>, now_ms: i64) {
         for gap in gaps {
             if !self.is_new(&gap) {
                 continue;
@@ -65,7 +65,7 @@ impl GroupLosses {
     }
 
     /// The accounts of the groups with a loss.
-    pub fn accounts(&self) -> Vec<TaskAccount> {
+    pub(crate) fn accounts(&self) -> Vec<TaskAccount> {
         let account = |(group, loss): (&Str, &GroupLoss)| {
             TaskAccount::whole(PartKind::Group, group.to_string(), loss.records.clone())
         };
@@ -75,7 +75,7 @@ impl GroupLosses {
 
 /// Reads the commits of these gaps again. A consumer may commit and then delete what it has read, as Kafka Streams does. So only
 /// a commit that is read after the start of its log proves a loss. A gap stays as it is if its group does not tell in time.
-pub async fn refresh_commits(cluster: &Cluster, gaps: &mut [DeletedOffsets], within: Duration) {
+pub(crate) async fn refresh_commits(cluster: &Cluster, gaps: &mut [DeletedOffsets], within: Duration) {
     let mut requests = JoinSet::new();
     for group in BTreeSet::from_iter(gaps.iter().map(|gap| gap.committed.group.clone())) {
         let admin = Admin::new(cluster.clone());

@@ -1,8 +1,8 @@
 //! How far the groups of this coordinator are behind, and what retention has deleted before they have read it.
 
-pub mod ages;
-pub mod limit;
-pub mod losses;
-pub mod queue_cache;
-pub mod remote;
-pub mod share_groups;
+pub(crate) mod ages;
+pub(crate) mod limit;
+pub(crate) mod losses;
+pub(crate) mod queue_cache;
+pub(crate) mod remote;
+pub(crate) mod share_groups;

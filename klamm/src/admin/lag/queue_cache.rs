@@ -33,7 +33,7 @@ struct CountedQueue {
 impl QueueCache {
     /// Fills the gaps of a report with recent statuses, and caches those that their leaders have finished counting.
     /// `None` means that the coordinator has not responded.
-    pub fn complete(&mut self, report: Option<QueueReport>, now_ms: i64) -> QueueReport {
+    pub(crate) fn complete(&mut self, report: Option<QueueReport>, now_ms: i64) -> QueueReport {
         let is_complete = report.as_ref().is_some_and(QueueReport::is_complete);
         self.incomplete_since_ms = (!is_complete).then_some(self.incomplete_since_ms.unwrap_or(now_ms));
         self.counted
@@ -74,7 +74,7 @@ impl QueueCache {
     }
 
     /// Whether all reports have been incomplete for so long that the group's queue counts as unknown.
-    pub fn is_unknown(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_unknown(&self, now_ms: i64) -> bool {
         self.incomplete_since_ms
             .is_some_and(|since_ms| now_ms - since_ms >= UNKNOWN_AFTER_MS)
     }

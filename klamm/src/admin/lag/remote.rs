@@ -43,7 +43,7 @@ const EARLIEST: i64 = -2;
 
 /// The other brokers of the cluster. Clones share their cache.
 #[derive(Clone)]
-pub struct OtherBrokers {
+pub(crate) struct OtherBrokers {
     options: Options,
     state: Arc<Mutex<State>>,
     losses: Arc<std::sync::Mutex<GroupLosses>>,
@@ -61,7 +61,7 @@ type Backlogs = BTreeMap<GroupPartition, RemoteOffset>;
 
 impl OtherBrokers {
     /// Connects with these options.
-    pub fn new(options: Options) -> OtherBrokers {
+    pub(crate) fn new(options: Options) -> OtherBrokers {
         OtherBrokers {
             options,
             state: Arc::default(),
@@ -70,13 +70,13 @@ impl OtherBrokers {
     }
 
     /// A client of the cluster, if the cluster responds in time.
-    pub async fn cluster(&self) -> Option<Cluster> {
+    pub(crate) async fn cluster(&self) -> Option<Cluster> {
         self.state.lock().await.cluster(&self.options).await
     }
 
     /// Adds the lag in the partitions of other brokers, that of share groups, and the ages that this broker's own logs
     /// have not given. Notes what retention has deleted before a group has read it.
-    pub async fn complete(&self, figures: &mut BrokerMetrics, image: &MetadataImage) {
+    pub(crate) async fn complete(&self, figures: &mut BrokerMetrics, image: &MetadataImage) {
         let snapshot = &mut figures.snapshot;
         let mut offsets = snapshot.take_elsewhere();
         let undated = snapshot.take_undated();
@@ -119,7 +119,7 @@ impl OtherBrokers {
     }
 
     /// The losses that [`OtherBrokers::complete`] has found.
-    pub fn group_accounts(&self) -> Vec<TaskAccount> {
+    pub(crate) fn group_accounts(&self) -> Vec<TaskAccount> {
         lock(&self.losses).accounts()
     }
 }

@@ -30,7 +30,12 @@ pub(crate) struct ShareLags {
 
 impl ShareLags {
     /// Adds the queues and the lag of the share groups to the snapshot.
-    pub async fn complete(&mut self, cluster: Option<&Cluster>, snapshot: &mut MetricsSnapshot, now_ms: i64) {
+    pub(crate) async fn complete(
+        &mut self,
+        cluster: Option<&Cluster>,
+        snapshot: &mut MetricsSnapshot,
+        now_ms: i64,
+    ) {
         let reports = match cluster {
             Some(cluster) => self.request_reports(cluster, self.request_order(snapshot)).await,
             None => BTreeMap::new(),

@@ -49,7 +49,7 @@ impl MetricWriter<'_> {
 
     /// As in Kafka Connect, a worker reports only its own tasks.
     #[cfg(feature = "connect")]
-    pub fn connect_tasks(&mut self) -> fmt::Result {
+    pub(crate) fn connect_tasks(&mut self) -> fmt::Result {
         use klamm_connect::worker::{TaskAccount, task_accounts};
         use klamm_monitoring::account::ReasonKind;
 

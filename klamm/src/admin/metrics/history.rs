@@ -33,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The samples; clones share them.
 #[derive(Clone, Default)]
-pub struct History(Arc<Mutex<HistoryState>>);
+pub(crate) struct History(Arc<Mutex<HistoryState>>);
 
 #[derive(Default)]
 struct HistoryState {
@@ -54,7 +54,7 @@ impl History {
     }
 
     /// Stops sampling. Called when the admin port closes.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         if let Some(sampling) = self.inner().sampling.take() {
             sampling.abort();
         }
@@ -123,12 +123,12 @@ impl HistoryState {
 }
 
 #[derive(Deserialize)]
-pub struct HistoryQuery {
+pub(crate) struct HistoryQuery {
     group: Option<String>,
 }
 
 /// Responds with the samples of the whole broker, or of one group's lag.
-pub async fn get_history(
+pub(crate) async fn get_history(
     State((history, sources)): State<(History, Sources)>,
     Query(query): Query<HistoryQuery>,
     head: Parts,

@@ -19,7 +19,7 @@ use super::{MetricWriter, encode, topics_and_lags};
 const HELP: &str = "As in Kafka.";
 
 /// The metrics under Kafka's names, ready for encoding.
-pub struct KafkaNames {
+pub(crate) struct KafkaNames {
     pub figures: BrokerMetrics,
     pub partitions: PartitionMetrics,
     /// This broker's id, and the address that it advertises.
@@ -30,7 +30,7 @@ pub struct KafkaNames {
 
 impl KafkaNames {
     /// The text for Prometheus.
-    pub fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         encode(self)
     }
 }

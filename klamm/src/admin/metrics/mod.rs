@@ -5,12 +5,12 @@
 //! include all of them.
 
 mod accounts;
-pub mod history;
-pub mod kafka_names;
-pub mod partitions;
+pub(crate) mod history;
+pub(crate) mod kafka_names;
+pub(crate) mod partitions;
 mod platform;
-pub mod process;
-pub mod traffic;
+pub(crate) mod process;
+pub(crate) mod traffic;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-pub use prometheus_text::CONTENT_TYPE;
+pub(crate) use prometheus_text::CONTENT_TYPE;
 
 use super::accounts::TaskAccount;
 use super::lag::limit::{groups_behind, is_behind};
@@ -37,13 +37,13 @@ use super::standby::MirrorStatus;
 
 /// How many topics have series of their own. The same limit applies to pairs of a group and a topic, for
 /// connectors and for queries.
-pub const SERIES_MAX: usize = 1_000;
+pub(crate) const SERIES_MAX: usize = 1_000;
 
 /// How many client ids have series of their own.
 const CLIENTS_MAX: usize = 100;
 
 /// All metrics, with their present values. A part that runs alone has no figures of a broker.
-pub fn text(
+pub(crate) fn text(
     figures: Option<(BrokerMetrics, MirrorStatus)>,
     work: Vec<WorkStatus>,
     accounts: Vec<TaskAccount>,
@@ -56,7 +56,7 @@ pub fn text(
     })
 }
 
-pub fn encode(collector: impl Collector) -> String {
+pub(crate) fn encode(collector: impl Collector) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(collector));
     let mut text = String::new();
@@ -129,7 +129,9 @@ impl Collector for MetricsCollector {
 }
 
 /// The topics, and the lags of groups, that have series of their own. Those without a name have none.
-pub fn topics_and_lags(figures: &BrokerMetrics) -> (Vec<&TopicMetrics>, Vec<(&GroupMetrics, &GroupLag)>) {
+pub(crate) fn topics_and_lags(
+    figures: &BrokerMetrics,
+) -> (Vec<&TopicMetrics>, Vec<(&GroupMetrics, &GroupLag)>) {
     let mut topics: Vec<&TopicMetrics> = figures.snapshot.topics.iter().collect();
     topics.retain(|topic| !topic.name.is_empty());
     if topics.len() > SERIES_MAX {
@@ -160,13 +162,13 @@ pub fn topics_and_lags(figures: &BrokerMetrics) -> (Vec<&TopicMetrics>, Vec<(&Gr
 }
 
 /// Writes metrics, one after the other.
-pub struct MetricWriter<'a>(pub DescriptorEncoder<'a>);
+pub(crate) struct MetricWriter<'a>(pub DescriptorEncoder<'a>);
 
 /// No labels.
 const NONE: [(&str, &str); 0] = [];
 
 impl MetricWriter<'_> {
-    pub fn gauges<L: EncodeLabelSet, V: EncodeGaugeValue>(
+    pub(crate) fn gauges<L: EncodeLabelSet, V: EncodeGaugeValue>(
         &mut self,
         name: &str,
         help: &str,
@@ -179,12 +181,12 @@ impl MetricWriter<'_> {
         Ok(())
     }
 
-    pub fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
         self.gauges(name, help, [(NONE, value)])
     }
 
     /// `name` has no `_total`; the encoder adds it.
-    pub fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
+    pub(crate) fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
         name: &str,
         help: &str,
@@ -198,7 +200,7 @@ impl MetricWriter<'_> {
         Ok(())
     }
 
-    pub fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
         self.counters(name, help, [(NONE, value)])
     }
 

@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The metrics of partitions. Those that did not arrive in time are missing.
 #[derive(Default)]
-pub struct PartitionMetrics {
+pub(crate) struct PartitionMetrics {
     /// The partitions that this broker holds, and those without a leader that it reports.
     pub infos: BTreeMap<TopicPartition, PartitionInfo>,
     /// How many more there are, beyond the limit on series.
@@ -47,7 +47,7 @@ pub struct PartitionMetrics {
 }
 
 /// A partition in the metadata.
-pub struct PartitionInfo {
+pub(crate) struct PartitionInfo {
     pub state: PartitionState,
     /// Whether this broker reports it for the cluster.
     pub is_reported: bool,
@@ -56,7 +56,7 @@ pub struct PartitionInfo {
 
 impl PartitionMetrics {
     /// Gathers the metrics for a snapshot that includes names.
-    pub async fn gather(
+    pub(crate) async fn gather(
         snapshot: &MetricsSnapshot,
         config: &BrokerConfig,
         cluster: Option<Cluster>,

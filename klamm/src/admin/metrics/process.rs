@@ -8,7 +8,7 @@ use klamm_support::sync::lock;
 use rustix::process::{Resource, getrlimit};
 
 /// The figures. Unavailable ones are `None`.
-pub struct Process {
+pub(crate) struct Process {
     pub cpu_seconds: Option<f64>,
     pub resident_bytes: Option<u64>,
     pub open_files: Option<u64>,
@@ -18,7 +18,7 @@ pub struct Process {
 
 impl Process {
     /// Reads all figures. Does not access a disk.
-    pub fn read() -> Process {
+    pub(crate) fn read() -> Process {
         Process {
             cpu_seconds: cpu_seconds(),
             resident_bytes: resident_bytes(),
@@ -29,7 +29,7 @@ impl Process {
 }
 
 /// The bytes that this process has read from disks, and written to them.
-pub fn disk_bytes() -> Option<(u64, u64)> {
+pub(crate) fn disk_bytes() -> Option<(u64, u64)> {
     let text = std::fs::read_to_string("/proc/self/io").ok()?;
     let number = |name: &str| {
         text.lines()
@@ -42,14 +42,14 @@ pub fn disk_bytes() -> Option<(u64, u64)> {
 
 /// Measures the share of the available processors that this process leaves idle. Clones share the samples.
 #[derive(Clone, Default)]
-pub struct IdleMeter(Arc<Mutex<Option<Sample>>>);
+pub(crate) struct IdleMeter(Arc<Mutex<Option<Sample>>>);
 
 /// The time of a sample, the process's CPU time then, and the idle share in the interval before it.
 type Sample = (Instant, f64, Option<f64>);
 
 impl IdleMeter {
     /// The share since an earlier call, from 0 to 1; `None` at the first.
-    pub fn read(&self) -> Option<f64> {
+    pub(crate) fn read(&self) -> Option<f64> {
         let (now, used) = (Instant::now(), cpu_seconds()?);
         let mut last = lock(&self.0);
         let (then, used_then, share) = last.get_or_insert((now, used, None));

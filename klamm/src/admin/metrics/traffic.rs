@@ -32,7 +32,7 @@ const TOPICS_MAX: usize = 100;
 
 /// The samples; clones share them. Sampling ends with the last clone.
 #[derive(Clone)]
-pub struct Traffic(Arc<TrafficState>);
+pub(crate) struct Traffic(Arc<TrafficState>);
 
 struct TrafficState {
     samples: Mutex<Samples>,
@@ -55,7 +55,7 @@ struct Samples {
 type Sample = (i64, u64, u64, u64);
 
 impl Traffic {
-    pub fn start(observer: Observer) -> Traffic {
+    pub(crate) fn start(observer: Observer) -> Traffic {
         let mut samples = Samples::default();
         samples.all.push_back((unix_ms(), 0, 0, 0));
         Traffic(Arc::new_cyclic(|shared| TrafficState {
@@ -139,12 +139,12 @@ impl Samples {
 }
 
 #[derive(Deserialize)]
-pub struct TrafficQuery {
+pub(crate) struct TrafficQuery {
     topic: Option<String>,
 }
 
 /// Responds with the samples of the whole broker or of one topic, followed by the current values.
-pub async fn get_traffic(
+pub(crate) async fn get_traffic(
     State((traffic, sources)): State<(Traffic, Sources)>,
     Query(query): Query<TrafficQuery>,
     head: Parts,

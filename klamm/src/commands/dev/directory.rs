@@ -13,14 +13,14 @@ const PREFIX: &str = "klamm-dev-";
 const MARK: &str = "temporary";
 
 /// A directory that is removed when it is dropped. After `kill -9`, the user's next `klamm dev` removes it.
-pub struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     _lock: File,
 }
 
 impl Directory {
     /// Creates one in `TMPDIR`, for this user alone.
-    pub fn create() -> Result<Directory, Failure> {
+    pub(crate) fn create() -> Result<Directory, Failure> {
         let parent = std::env::temp_dir();
         let entries = fs::read_dir(&parent).into_iter().flatten().flatten();
         for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)) {
@@ -48,7 +48,7 @@ impl Directory {
         Ok(Directory { path, _lock: lock })
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -5,7 +5,7 @@
 
 mod directory;
 mod node;
-pub mod supervision;
+pub(crate) mod supervision;
 
 use std::io::{self, Write};
 use std::os::unix::process::parent_id;
@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `klamm dev`.
 #[derive(Debug, clap::Args)]
-pub struct Dev {
+pub(crate) struct Dev {
     /// The number of brokers.
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
@@ -56,7 +56,7 @@ pub struct Dev {
 ///
 /// # Errors
 /// If the seed is wrong, or a node does not start.
-pub async fn run(arguments: Dev) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Dev) -> Result<(), Failure> {
     let parent = parent_id();
     let mut signals = StopSignals::listen()?;
     // The kernel's signal for this comes when the parent's thread ends, which may be long before its process does.

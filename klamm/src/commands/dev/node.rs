@@ -43,7 +43,7 @@ const FIXED: &[&str] = &[
 ];
 
 /// Checks the value of `--override`.
-pub fn setting(text: &str) -> Result<String, String> {
+pub(crate) fn setting(text: &str) -> Result<String, String> {
     let (name, _) = text.split_once('=').ok_or("NAME=VALUE is expected")?;
     let name = name.trim();
     if FIXED.contains(&name) || PARTS.iter().any(|(_, setting)| *setting == name) {
@@ -78,7 +78,7 @@ impl Port {
 }
 
 /// A broker that keeps its ports and its data from one start to the next. Dropping it kills its process.
-pub struct Node {
+pub(crate) struct Node {
     id: i32,
     clients: Port,
     controller: Port,
@@ -92,7 +92,7 @@ pub struct Node {
 
 impl Node {
     /// The nodes of a cluster, not started yet. `programs` is the folder with Connect's programs.
-    pub fn plan(
+    pub(crate) fn plan(
         count: u8,
         data: &Path,
         overrides: &[String],
@@ -179,7 +179,7 @@ impl Node {
     }
 
     /// Starts the process, unless it is started.
-    pub fn start(&mut self) -> Result<(), Failure> {
+    pub(crate) fn start(&mut self) -> Result<(), Failure> {
         if self.process.is_none() {
             let failed = |error| Failure::Message(format!("node {} cannot be started: {error}", self.id));
             self.process = Some(self.command.spawn().map_err(failed)?);
@@ -188,7 +188,7 @@ impl Node {
     }
 
     /// Sends a signal to the process, and waits for its end.
-    pub async fn end(&mut self, signal: Signal) -> io::Result<()> {
+    pub(crate) async fn end(&mut self, signal: Signal) -> io::Result<()> {
         if let Some(process) = &mut self.process {
             kill_process(Pid::from_child(process), signal)?;
             while process.try_wait()?.is_none() {
@@ -200,7 +200,7 @@ impl Node {
     }
 
     /// Fails once after the process has ended without [`Node::end`].
-    pub fn check(&mut self) -> Result<(), Failure> {
+    pub(crate) fn check(&mut self) -> Result<(), Failure> {
         let Some(status) = self.process.as_mut().map(Child::try_wait).transpose()?.flatten() else {
             return Ok(());
         };
@@ -211,20 +211,20 @@ impl Node {
         )))
     }
 
-    pub fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         self.process.is_some()
     }
 
-    pub fn id(&self) -> i32 {
+    pub(crate) fn id(&self) -> i32 {
         self.id
     }
 
-    pub fn bootstrap(&self) -> String {
+    pub(crate) fn bootstrap(&self) -> String {
         self.clients.address.to_string()
     }
 
     /// The name and the URL of each HTTP port.
-    pub fn urls(&self) -> impl Iterator<Item = (&'static str, String)> {
+    pub(crate) fn urls(&self) -> impl Iterator<Item = (&'static str, String)> {
         let parts = PARTS
             .iter()
             .chain([&CATALOG])
@@ -233,22 +233,22 @@ impl Node {
     }
 
     /// The URLs of the ports that are open from the start.
-    pub fn open_urls(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn open_urls(&self) -> impl Iterator<Item = String> {
         self.urls().take(PARTS.len()).map(|(_, url)| url)
     }
 
     /// `None` if the binary was built without this part.
-    pub fn url(&self, part: &str) -> Option<String> {
+    pub(crate) fn url(&self, part: &str) -> Option<String> {
         self.urls().find(|(name, _)| *name == part).map(|(_, url)| url)
     }
 
     /// An object with `bootstrap` and the URLs.
-    pub fn addresses(&self) -> Value {
+    pub(crate) fn addresses(&self) -> Value {
         self.urls().chain([("bootstrap", self.bootstrap())]).collect()
     }
 
     /// The addresses, with `id` and `pid`.
-    pub fn describe(&self) -> Value {
+    pub(crate) fn describe(&self) -> Value {
         let mut node = self.addresses();
         node["id"] = json!(self.id);
         node["pid"] = json!(self.process.as_ref().map(Child::id));

@@ -8,7 +8,7 @@ const SUPERVISED: &str = "KLAMM_DEV_SUPERVISED";
 
 /// Lets the kernel kill the node, which works even while the node is paused.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-pub fn end_with_this_process(command: &mut Command) {
+pub(crate) fn end_with_this_process(command: &mut Command) {
     use std::os::unix::process::CommandExt;
 
     use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
@@ -36,7 +36,7 @@ pub fn end_with_this_process(command: &mut Command) {
 
 /// In a node whose standard input is a pipe from its supervisor, starts a thread that ends the process once the pipe
 /// closes. Otherwise it does nothing.
-pub fn watch_supervisor() {
+pub(crate) fn watch_supervisor() {
     #[cfg(any(not(target_os = "linux"), feature = "portable"))]
     if std::env::var_os(SUPERVISED).is_some() {
         std::thread::spawn(|| {

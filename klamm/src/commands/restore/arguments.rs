@@ -7,7 +7,7 @@ use crate::settings::load::SettingsArgs;
 
 /// Arguments of `klamm restore`.
 #[derive(Debug, clap::Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// The bucket with the backups; by default klamm.storage.url. Its credentials come from the settings, as for a broker.
     #[arg(long, value_name = "URL")]
     pub(super) from: Option<String>,

@@ -10,7 +10,7 @@ use klamm_storage::backup::BackupName;
 use super::progress::RetryClock;
 
 /// Opens the bucket of these settings, which is at `url`, and lists its backups.
-pub fn list(mut config: BrokerConfig, url: &str) -> Result<(Arc<Store>, Vec<BackupName>), String> {
+pub(crate) fn list(mut config: BrokerConfig, url: &str) -> Result<(Arc<Store>, Vec<BackupName>), String> {
     // A controller has no bucket when it runs.
     config.cluster.is_broker = true;
     let bucket = crate::bucket::open(&config)?.ok_or("name the bucket with --from URL")?;
@@ -22,7 +22,7 @@ pub fn list(mut config: BrokerConfig, url: &str) -> Result<(Arc<Store>, Vec<Back
 
 /// The arguments that select a backup.
 #[derive(Clone, Copy)]
-pub struct BackupSelector<'a> {
+pub(crate) struct BackupSelector<'a> {
     /// The name of a backup, or a cluster id.
     pub name: Option<&'a str>,
     /// The latest time of its cut.
@@ -30,7 +30,7 @@ pub struct BackupSelector<'a> {
 }
 
 /// The selected backups, newest first: at least one, and all of one cluster. `all` is sorted.
-pub fn choose(
+pub(crate) fn choose(
     all: &[BackupName],
     selector: BackupSelector<'_>,
     url: &str,

@@ -24,7 +24,7 @@ fn candidates(backup: &Backup) -> impl Iterator<Item = &TopicCreated> {
 }
 
 /// Switches retention by time off. Returns the lines that say how to switch it on.
-pub fn suspend(backup: &mut Backup) -> Vec<String> {
+pub(crate) fn suspend(backup: &mut Backup) -> Vec<String> {
     let command = |topic: &TopicCreated| match own_setting(topic, RETENTION) {
         Some(own) => format!("  klamm config set --topic {} {RETENTION}={own}", topic.name),
         None => format!("  klamm config unset --topic {} {RETENTION}", topic.name),
@@ -45,7 +45,7 @@ pub fn suspend(backup: &mut Backup) -> Vec<String> {
 }
 
 /// The lines that say what retention will delete, with this node's settings.
-pub fn warnings(backup: &Backup, config: &BrokerConfig, now_ms: i64) -> Vec<String> {
+pub(crate) fn warnings(backup: &Backup, config: &BrokerConfig, now_ms: i64) -> Vec<String> {
     let age_ms = now_ms.saturating_sub(backup.name.cut_ms).max(0).unsigned_abs();
     let (mut lines, mut inherited_ms, mut has_retention) = (Vec::new(), None, false);
     for topic in candidates(backup) {

@@ -16,18 +16,18 @@ mod topic;
 
 use klamm_cli::iso;
 
-pub use self::arguments::Restore;
+pub(crate) use self::arguments::Restore;
 use self::backups::BackupSelector;
-pub use self::required_settings::{RequiredSettings, warn_of_missing_settings};
+pub(crate) use self::required_settings::{RequiredSettings, warn_of_missing_settings};
 use self::required_settings::{URL, own_url};
-pub use self::start::before_start;
+pub(crate) use self::start::before_start;
 use crate::settings::load::{Container, load};
 
 /// Carries out `klamm restore`.
 ///
 /// # Errors
 /// Why nothing was restored.
-pub fn run(mut arguments: Restore) -> Result<(), String> {
+pub(crate) fn run(mut arguments: Restore) -> Result<(), String> {
     let container = Container::from_environment();
     let config = load(&arguments.settings, &container)?.config;
     let url = arguments.from.as_deref().or(own_url(&config));

@@ -29,7 +29,7 @@ const THREADS: usize = 32;
 const PROXY_LISTENERS: &str = "klamm.proxy.listeners";
 
 /// Describes the node to restore, from its settings.
-pub fn of(config: &BrokerConfig) -> NewNode {
+pub(crate) fn of(config: &BrokerConfig) -> NewNode {
     NewNode {
         id: BrokerId(config.node_id),
         log_dirs: config.log_dirs.clone(),
@@ -39,7 +39,7 @@ pub fn of(config: &BrokerConfig) -> NewNode {
 }
 
 /// Restores the node from one of `all` backups at `url`.
-pub fn restore(
+pub(crate) fn restore(
     arguments: &Restore,
     config: &BrokerConfig,
     (store, url): (&Arc<Store>, &str),
@@ -257,12 +257,12 @@ fn print_next_steps(
 }
 
 /// A random number. The operating system seeds the standard library's hasher.
-pub fn nonce() -> u64 {
+pub(crate) fn nonce() -> u64 {
     RandomState::new().hash_one(0)
 }
 
 /// A ticket is a backup's name and a random number.
-pub fn ticket(name: &BackupName, nonce: u64) -> String {
+pub(crate) fn ticket(name: &BackupName, nonce: u64) -> String {
     format!("{name}:{nonce:016x}")
 }
 

@@ -16,7 +16,7 @@ const REDRAW: Duration = Duration::from_millis(100);
 const LINES_APART: Duration = Duration::from_secs(10);
 
 /// Does the work, with a bar on a terminal. A log file gets a line now and then, which ends with the `participle`.
-pub fn with_progress<T>(progress: &Progress, participle: &str, work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_progress<T>(progress: &Progress, participle: &str, work: impl FnOnce() -> T) -> T {
     let (working, ended) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -37,7 +37,7 @@ pub fn with_progress<T>(progress: &Progress, participle: &str, work: impl FnOnce
 }
 
 /// The system clock. It prints why a request to the store is retried.
-pub struct RetryClock {
+pub(crate) struct RetryClock {
     began: Instant,
     last_warning: Mutex<Option<Instant>>,
 }

@@ -5,11 +5,11 @@ use klamm_restore::Backup;
 use super::arguments::Restore;
 
 /// The last line of a dry run.
-pub const DRY_RUN: &str = "Nothing was changed. To restore, run the command without --dry-run.";
+pub(crate) const DRY_RUN: &str = "Nothing was changed. To restore, run the command without --dry-run.";
 
 /// An error message that names each lost object, and the user's options. `None` if nothing is lost, or the user accepts
 /// the loss.
-pub fn refusal(backup: &Backup, arguments: &Restore) -> Option<String> {
+pub(crate) fn refusal(backup: &Backup, arguments: &Restore) -> Option<String> {
     let losses = backup.losses();
     (!losses.is_empty() && !arguments.skip_damaged).then(|| {
         let lines: String = losses.iter().map(|loss| format!("  {loss}\n")).collect();
@@ -21,7 +21,7 @@ pub fn refusal(backup: &Backup, arguments: &Restore) -> Option<String> {
 }
 
 /// Names the partitions that the backup has only as an earlier one had them.
-pub fn print_left_out(backup: &Backup) {
+pub(crate) fn print_left_out(backup: &Backup) {
     for (topic, left) in backup.left_out() {
         let (partition, reason, transactions) =
             (left.partition, &left.reason, left.name_transactions(usize::MAX));
@@ -32,7 +32,7 @@ pub fn print_left_out(backup: &Backup) {
 }
 
 /// Names the records that are left out, and the connectors that are paused.
-pub fn print_changes(backup: &Backup) {
+pub(crate) fn print_changes(backup: &Backup) {
     let losses = backup.losses();
     if !losses.is_empty() {
         println!(

@@ -13,7 +13,7 @@ pub(super) fn own_url(config: &BrokerConfig) -> Option<&str> {
 }
 
 /// The features of the metadata that need a setting.
-pub struct RequiredSettings {
+pub(crate) struct RequiredSettings {
     pub has_acls: bool,
     pub has_users: bool,
     /// Some records are only in the bucket.
@@ -22,7 +22,7 @@ pub struct RequiredSettings {
 
 impl RequiredSettings {
     /// A sentence for each required setting that is missing.
-    pub fn unmet(&self, config: &BrokerConfig) -> Vec<&'static str> {
+    pub(crate) fn unmet(&self, config: &BrokerConfig) -> Vec<&'static str> {
         let mut protocols = config.listeners.iter().map(|listener| listener.protocol);
         let has_sasl =
             protocols.any(|one| matches!(one, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl));
@@ -48,7 +48,7 @@ impl RequiredSettings {
 }
 
 /// Logs the settings that a starting node lacks.
-pub fn warn_of_missing_settings(config: &BrokerConfig, image: &MetadataImage) {
+pub(crate) fn warn_of_missing_settings(config: &BrokerConfig, image: &MetadataImage) {
     let required = RequiredSettings {
         has_acls: !image.security.acls.is_empty(),
         has_users: image.security.scram_users().next().is_some(),

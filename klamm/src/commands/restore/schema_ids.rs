@@ -7,11 +7,11 @@ use klamm_restore::{Backup, RestoreError};
 
 use super::required_settings::own_setting;
 
-pub const TOPIC: &str = "_schemas";
+pub(crate) const TOPIC: &str = "_schemas";
 
 /// Ends the registry's topic with a record that raises its ids. `nonce` is the same on all nodes. Returns a line for the
 /// user.
-pub fn skip(backup: &mut Backup, nonce: u64) -> Result<Option<String>, RestoreError> {
+pub(crate) fn skip(backup: &mut Backup, nonce: u64) -> Result<Option<String>, RestoreError> {
     let topic = backup.topics.iter().find(|topic| topic.name == TOPIC);
     // The registry of a mirror's source gives out the ids.
     if topic.is_some_and(|topic| own_setting(topic, MIRROR_SOURCE).is_some_and(|source| !source.is_empty())) {

@@ -32,7 +32,7 @@ struct RestoreCli {
 ///
 /// # Errors
 /// If that fails, or if the directories hold a part of a restore.
-pub fn before_start(config: &BrokerConfig) -> Result<(), String> {
+pub(crate) fn before_start(config: &BrokerConfig) -> Result<(), String> {
     let words = std::env::var(VARIABLE).unwrap_or_default();
     if !words.trim().is_empty() {
         restore(&words, config).map_err(|reason| format!("{VARIABLE}: {reason}"))?;

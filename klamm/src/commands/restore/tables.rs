@@ -5,15 +5,15 @@ use klamm_restore::Backup;
 
 use super::required_settings::own_setting;
 
-pub const TABLE: &str = "klamm.table";
+pub(crate) const TABLE: &str = "klamm.table";
 
 /// The value of [`TABLE`], if the topic has a table.
-pub fn mode(topic: &TopicCreated) -> Option<&str> {
+pub(crate) fn mode(topic: &TopicCreated) -> Option<&str> {
     own_setting(topic, TABLE).filter(|mode| !mode.eq_ignore_ascii_case("off"))
 }
 
 /// Whether the topic's table may have rows whose records the topic no longer has.
-pub fn lacks_history(backup: &Backup, topic: &TopicCreated) -> bool {
+pub(crate) fn lacks_history(backup: &Backup, topic: &TopicCreated) -> bool {
     let default = backup
         .broker_defaults()
         .find(|config| config.name == "log.cleanup.policy");
@@ -26,7 +26,7 @@ pub fn lacks_history(backup: &Backup, topic: &TopicCreated) -> bool {
 
 /// Switches off each table whose topic may have lost some of its rows, since readers would get a table of the same name
 /// without its history. Returns the lines that name all tables.
-pub fn hold_back(backup: &mut Backup) -> Vec<String> {
+pub(crate) fn hold_back(backup: &mut Backup) -> Vec<String> {
     let (mut lines, mut partial) = (Vec::new(), Vec::new());
     for topic in &backup.topics {
         let Some(mode) = mode(topic) else {

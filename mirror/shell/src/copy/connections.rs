@@ -30,7 +30,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(40);
 const APPEND_CONNECTIONS: usize = 8;
 
 /// The results of requests, by partition.
-pub type PartitionResults<T> = Vec<(TopicPartition, Result<T, Error>)>;
+pub(crate) type PartitionResults<T> = Vec<(TopicPartition, Result<T, Error>)>;
 
 /// The connections to one cluster. Clones share them.
 #[derive(Clone)]
@@ -186,7 +186,7 @@ impl BrokerConnection {
 }
 
 /// The connections of a round with one broker of the source.
-pub struct RoundAccess {
+pub(crate) struct RoundAccess {
     source: Admin,
     connection: BrokerConnection,
     destination: Connections,
@@ -194,7 +194,7 @@ pub struct RoundAccess {
 }
 
 impl RoundAccess {
-    pub async fn connect(
+    pub(crate) async fn connect(
         source: &Connections,
         leader: i32,
         destination: Connections,

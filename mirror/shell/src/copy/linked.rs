@@ -27,7 +27,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const NOTE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The mirrors of all topics of a primary.
-pub struct LinkedCopy {
+pub(crate) struct LinkedCopy {
     rounds: CopyLoop,
     topics: Topics,
     state: MirrorState,
@@ -50,7 +50,7 @@ pub struct LinkedCopy {
 impl LinkedCopy {
     /// Begins a copy that leaves out the `local_topics`. `was_switch` tells that a planned switch has made this cluster the
     /// standby.
-    pub async fn begin(
+    pub(crate) async fn begin(
         source: Cluster,
         destination: Cluster,
         local_topics: &[String],

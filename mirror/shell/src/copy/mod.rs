@@ -6,7 +6,7 @@
 //! the copy of a standby. It checks the topics of an old primary that has `returned`.
 
 pub mod bounds;
-pub mod connections;
+pub(crate) mod connections;
 pub(crate) mod linked;
 pub mod output;
 pub mod progress;

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 static IS_IN_BROKER: AtomicBool = AtomicBool::new(false);
 
 /// Sends all later messages to the broker's log.
-pub fn use_broker_log() {
+pub(crate) fn use_broker_log() {
     IS_IN_BROKER.store(true, Ordering::Relaxed);
 }
 
+/// Prints or logs what has been done.
 pub fn inform(line: &str) {
     match IS_IN_BROKER.load(Ordering::Relaxed) {
         true => tracing::info!("standby: {line}"),
@@ -17,6 +18,7 @@ pub fn inform(line: &str) {
     }
 }
 
+/// Prints or logs a problem.
 pub fn warn(line: &str) {
     match IS_IN_BROKER.load(Ordering::Relaxed) {
         true => tracing::warn!("standby: {line}"),

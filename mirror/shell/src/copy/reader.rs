@@ -52,7 +52,7 @@ pub async fn read_to_end(
 }
 
 /// The partitions of a topic.
-pub fn partitions_of(name: &Str, topic: &TopicMetadata) -> Vec<TopicPartition> {
+pub(crate) fn partitions_of(name: &Str, topic: &TopicMetadata) -> Vec<TopicPartition> {
     let partitions = topic.partitions.keys();
     partitions.map(|partition| (name.clone(), *partition)).collect()
 }

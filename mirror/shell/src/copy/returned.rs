@@ -38,7 +38,7 @@ struct ReturnedTopic {
 }
 
 /// A mirror that lacks records of its source, below its end.
-pub struct IncompleteMirror {
+pub(crate) struct IncompleteMirror {
     pub name: Str,
     pub id: Uuid,
     pub reason: String,
@@ -50,7 +50,7 @@ pub struct IncompleteMirror {
 ///
 /// # Errors
 /// If the cluster does not respond.
-pub async fn note_returned(own: &Admin, state: &MirrorState, was_switch: bool) -> Result<(), Error> {
+pub(crate) async fn note_returned(own: &Admin, state: &MirrorState, was_switch: bool) -> Result<(), Error> {
     let topics = own.topics().await?;
     let mut notes = Vec::new();
     for (name, described) in own.topic_configs(topics.keys()).await? {
@@ -82,7 +82,7 @@ pub async fn note_returned(own: &Admin, state: &MirrorState, was_switch: bool) -
 }
 
 /// Compares the noted mirrors with their sources. A note stays until all partitions of its mirror were found complete.
-pub async fn find_incomplete(topics: &Topics, state: &MirrorState) -> Vec<IncompleteMirror> {
+pub(crate) async fn find_incomplete(topics: &Topics, state: &MirrorState) -> Vec<IncompleteMirror> {
     let there = topics.source.cluster().metadata();
     let noted = Vec::from_iter(topics.mirrors.iter().filter_map(|(name, mirror)| {
         let returned: ReturnedTopic = state.get(&returned_key(mirror.id))?;

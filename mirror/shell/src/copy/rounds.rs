@@ -36,8 +36,11 @@ type AuditResult = (PartitionAudit, Result<Option<String>, LinkError>);
 
 /// The connections and tasks that copy all partitions.
 pub struct CopyLoop {
+    /// Decides what each round copies.
     pub planner: CopyPlanner,
+    /// The connections to the brokers that are copied from.
     pub source: Connections,
+    /// The start and the retention that the user has chosen.
     pub bounds: Arc<MirrorBounds>,
     destination: Connections,
     account: SharedAccount,
@@ -48,6 +51,7 @@ pub struct CopyLoop {
 }
 
 impl CopyLoop {
+    /// A loop that has no partition yet. It counts its records in `account`.
     pub fn new(source: Cluster, destination: Cluster, account: SharedAccount) -> CopyLoop {
         CopyLoop {
             planner: CopyPlanner::default(),
@@ -71,11 +75,12 @@ impl CopyLoop {
     }
 
     /// The topics of those partitions.
-    pub fn failing_topics(&self) -> BTreeSet<String> {
+    pub(crate) fn failing_topics(&self) -> BTreeSet<String> {
         self.planner
             .topics_stalled_before(self.elapsed_ms().saturating_sub(whole_ms(TIMEOUT)))
     }
 
+    /// The errors that have lasted for at least this long.
     pub fn errors_older_than(&self, age: Duration) -> impl Iterator<Item = String> {
         self.planner
             .errors_before(self.elapsed_ms().saturating_sub(whole_ms(age)))

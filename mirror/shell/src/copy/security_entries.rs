@@ -13,17 +13,17 @@ use klamm_security::JaasEntry;
 use klamm_security::acl::{Acl, Permission};
 
 /// The most changes in one request.
-pub const CHANGES_AT_ONCE: usize = 100;
+pub(crate) const CHANGES_AT_ONCE: usize = 100;
 
 /// One limit of one entity.
 #[derive(Clone, PartialEq)]
-pub struct QuotaEntry {
+pub(crate) struct QuotaEntry {
     entity: Vec<EntityData>,
     op: OpData,
 }
 
 /// The principal of the login in a client's settings, if it has a user's name.
-pub fn login_principal(settings: &BTreeMap<String, String>) -> Option<String> {
+pub(crate) fn login_principal(settings: &BTreeMap<String, String>) -> Option<String> {
     let entry = (settings.get("sasl.jaas.config")).and_then(|text| JaasEntry::parse(text).ok());
     let name = entry.and_then(|entry| Some(entry.option("username")?.reveal().to_owned()));
     let name = name.or_else(|| settings.get("sasl.username").cloned())?;
@@ -40,7 +40,7 @@ pub async fn read_acls(admin: &Admin) -> Result<Option<SecurityEntries<Acl>>, Er
     }
 }
 
-pub async fn read_quotas(admin: &Admin) -> Result<SecurityEntries<QuotaEntry>, Error> {
+pub(crate) async fn read_quotas(admin: &Admin) -> Result<SecurityEntries<QuotaEntry>, Error> {
     let mut quotas = SecurityEntries::new();
     for mut entry in admin.quotas().await? {
         entry
@@ -70,7 +70,7 @@ pub async fn read_quotas(admin: &Admin) -> Result<SecurityEntries<QuotaEntry>, E
 }
 
 /// The order never allows more than the old rules or the new ones do.
-pub async fn change_acls(admin: &Admin, plan: &SecurityPlan<Acl>) -> Result<(), Error> {
+pub(crate) async fn change_acls(admin: &Admin, plan: &SecurityPlan<Acl>) -> Result<(), Error> {
     let split = |acls: Vec<Acl>| -> (Vec<Acl>, Vec<Acl>) {
         acls.into_iter()
             .partition(|acl| acl.permission == Permission::Deny)
@@ -93,7 +93,7 @@ pub async fn change_acls(admin: &Admin, plan: &SecurityPlan<Acl>) -> Result<(), 
     Ok(())
 }
 
-pub async fn change_quotas(admin: &Admin, plan: &SecurityPlan<QuotaEntry>) -> Result<(), Error> {
+pub(crate) async fn change_quotas(admin: &Admin, plan: &SecurityPlan<QuotaEntry>) -> Result<(), Error> {
     for (entries, remove) in [(&plan.set, false), (&plan.delete, true)] {
         for entry in entries {
             let op = OpData {

@@ -44,7 +44,7 @@ const DURABILITY: [&str; 4] = [
 
 /// How a mirror's settings have to change.
 #[derive(Debug, Default, PartialEq)]
-pub struct SettingsPlan {
+pub(crate) struct SettingsPlan {
     pub changes: Vec<ConfigChange>,
     /// The defaults of the source's brokers that would delete records of the mirror sooner, as `NAME=VALUE`.
     pub withheld: Vec<String>,
@@ -52,7 +52,7 @@ pub struct SettingsPlan {
 
 impl SettingsPlan {
     /// Leaves the mirror's retention as it is.
-    pub fn keep_retention(&mut self) {
+    pub(crate) fn keep_retention(&mut self) {
         self.changes
             .retain(|change| !matches!(change, ConfigChange::Set(name, _) if is_retention(name)));
         self.withheld.retain(|setting| {
@@ -63,7 +63,7 @@ impl SettingsPlan {
     }
 
     /// Gives the mirror its source's `cleanup.policy` in any case. A mirror that stays compacted loses records that its source keeps.
-    pub fn follow_policy(&mut self) {
+    pub(crate) fn follow_policy(&mut self) {
         self.withheld.retain(|setting| match setting.split_once('=') {
             Some((POLICY, wanted)) => {
                 self.changes.push(ConfigChange::Set(POLICY.into(), wanted.into()));
@@ -75,12 +75,12 @@ impl SettingsPlan {
 }
 
 /// The value that a setting has for a topic, whether it is the topic's own or not.
-pub fn effective<'a>(described: &'a [ConfigEntry], name: &str) -> Option<&'a Str> {
+pub(crate) fn effective<'a>(described: &'a [ConfigEntry], name: &str) -> Option<&'a Str> {
     described.iter().find(|entry| entry.name == name)?.value.as_ref()
 }
 
 /// The topic's own settings, except those that make no sense in another cluster.
-pub fn own(described: &[ConfigEntry]) -> BTreeMap<Str, Str> {
+pub(crate) fn own(described: &[ConfigEntry]) -> BTreeMap<Str, Str> {
     let own = described.iter().filter(|entry| {
         let is_copied = !NOT_COPIED.iter().any(|prefix| entry.name.starts_with(prefix));
         entry.source == ConfigSource::Topic && is_copied
@@ -109,12 +109,12 @@ fn shortens(name: &str, present: &str, wanted: &str) -> bool {
     }
 }
 
-pub fn is_retention(name: &str) -> bool {
+pub(crate) fn is_retention(name: &str) -> bool {
     RETENTION.contains(&name)
 }
 
 /// A line for each limit by which a mirror with its own retention deletes records sooner than its source.
-pub fn shorter_retention(topic: &str, source: &[ConfigEntry], mirror: &[ConfigEntry]) -> Vec<String> {
+pub(crate) fn shorter_retention(topic: &str, source: &[ConfigEntry], mirror: &[ConfigEntry]) -> Vec<String> {
     let policy = effective(mirror, POLICY).or(effective(source, POLICY));
     let deletes = policy.is_none_or(|policy| words(policy).contains("delete"));
     let line = |name| {
@@ -127,7 +127,7 @@ pub fn shorter_retention(topic: &str, source: &[ConfigEntry], mirror: &[ConfigEn
 }
 
 /// The retention that a broker with these settings gives a new topic.
-pub fn default_retention(broker: &[ConfigEntry]) -> Vec<ConfigEntry> {
+pub(crate) fn default_retention(broker: &[ConfigEntry]) -> Vec<ConfigEntry> {
     let entry = |name: &'static str, own_name: &str, factor: i64| {
         let entry = broker.iter().find(|entry| entry.name == own_name)?;
         let value = entry.value.as_ref()?.trim().parse::<i64>().ok()?;
@@ -146,7 +146,7 @@ pub fn default_retention(broker: &[ConfigEntry]) -> Vec<ConfigEntry> {
 }
 
 /// Compares the settings of a mirror with those of its source.
-pub fn plan(source: &[ConfigEntry], mirror: &[ConfigEntry], has_records: bool) -> SettingsPlan {
+pub(crate) fn plan(source: &[ConfigEntry], mirror: &[ConfigEntry], has_records: bool) -> SettingsPlan {
     let (wanted, present, mut plan) = (own(source), own(mirror), SettingsPlan::default());
     for (name, value) in wanted
         .iter()
@@ -173,7 +173,7 @@ pub fn plan(source: &[ConfigEntry], mirror: &[ConfigEntry], has_records: bool) -
 }
 
 /// The values that the topics of a cluster inherit from its brokers, as far as these topics show them.
-pub fn inherited_values<'a>(topics: impl Iterator<Item = &'a Vec<ConfigEntry>>) -> BTreeMap<Str, Str> {
+pub(crate) fn inherited_values<'a>(topics: impl Iterator<Item = &'a Vec<ConfigEntry>>) -> BTreeMap<Str, Str> {
     let entries = topics
         .flatten()
         .filter(|entry| entry.source != ConfigSource::Topic && INHERITED.contains(&&*entry.name));
@@ -184,7 +184,7 @@ pub fn inherited_values<'a>(topics: impl Iterator<Item = &'a Vec<ConfigEntry>>) 
 
 /// The changes for the settings that a mirror has `copied` from its source's own, and that were unset there since. [`plan`]
 /// alone would take them for the choice of the mirror's operator. `defaults` are the [`inherited_values`] of its cluster.
-pub fn plan_unset(
+pub(crate) fn plan_unset(
     source: &[ConfigEntry],
     copied: &BTreeSet<String>,
     defaults: &BTreeMap<Str, Str>,
@@ -204,7 +204,7 @@ pub fn plan_unset(
 }
 
 /// Describes a mirror by the settings of its source.
-pub fn mirror_topic(id: Uuid, source_id: Uuid, source: &[ConfigEntry]) -> MirrorTopic {
+pub(crate) fn mirror_topic(id: Uuid, source_id: Uuid, source: &[ConfigEntry]) -> MirrorTopic {
     let limit_of = |name| limit(effective(source, name)?);
     let policy = words(effective(source, POLICY).map_or("delete", |policy| &**policy));
     let deletes = policy.contains("delete");

@@ -40,21 +40,21 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The newest segment is never compacted, and each start reads it.
 const SEGMENT_BYTES: &str = "16777216";
 
-pub const OFFSETS_PREFIX: &str = "offsets/";
-pub const OPENED_PREFIX: &str = "opened/";
+pub(crate) const OFFSETS_PREFIX: &str = "offsets/";
+pub(crate) const OPENED_PREFIX: &str = "opened/";
 
 /// A key, and its value; `None` removes it.
 pub type StateChange = (String, Option<Value>);
 
-pub fn complete_key(mirror: Uuid) -> String {
+pub(crate) fn complete_key(mirror: Uuid) -> String {
     format!("complete/{mirror}")
 }
 
-pub fn offsets_key(mirror: Uuid, group: &str) -> String {
+pub(crate) fn offsets_key(mirror: Uuid, group: &str) -> String {
     format!("{OFFSETS_PREFIX}{mirror}/{group}")
 }
 
-pub fn settings_key(mirror: Uuid) -> String {
+pub(crate) fn settings_key(mirror: Uuid) -> String {
     format!("settings/{mirror}")
 }
 
@@ -62,27 +62,32 @@ pub(crate) fn returned_key(mirror: Uuid) -> String {
     format!("returned/{mirror}")
 }
 
+/// The key that says that a switch has opened this mirror.
 pub fn opened_key(mirror: Uuid) -> String {
     format!("{OPENED_PREFIX}{mirror}")
 }
 
+/// The key of the offsets at which a mirror's history begins.
 pub fn start_key(mirror: Uuid) -> String {
     format!("start/{mirror}")
 }
 
+/// The key that says that a mirror does not follow its source's retention.
 pub fn own_retention_key(mirror: Uuid) -> String {
     format!("own-retention/{mirror}")
 }
 
+/// The beginning of the keys of the runs that have started at this source's ends.
 pub fn latest_prefix(source_id: &str) -> String {
     format!("latest/{source_id}/")
 }
 
+/// The beginning of the keys about the schemas of this registry.
 pub fn schemas_prefix(registry_url: &str) -> String {
     format!("schemas/{registry_url} ")
 }
 
-pub fn copied_prefix(source_id: &str, kind: &str) -> String {
+pub(crate) fn copied_prefix(source_id: &str, kind: &str) -> String {
     format!("copied/{source_id}/{kind}/")
 }
 
@@ -154,6 +159,7 @@ impl MirrorState {
         self.has_warned.get()
     }
 
+    /// A key's value; `None` if it has none of this type.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         T::deserialize(self.entries.borrow().get(key)?).ok()
     }

@@ -37,7 +37,9 @@ pub type Mirrors = BTreeMap<Str, MirrorTopic>;
 
 /// The mirrors of one cluster.
 pub struct Topics {
+    /// The cluster that is copied from.
     pub source: Admin,
+    /// The cluster that has the mirrors.
     pub destination: Admin,
     selection: TopicSelection,
     /// Whether the mirrors are about to be opened.
@@ -50,6 +52,7 @@ pub struct Topics {
     pub is_dry_run: bool,
     /// Whether all chosen mirrors keep their own retention, and not only those with that entry in the state.
     pub keeps_retention: bool,
+    /// The mirrors, as they were last found.
     pub mirrors: Mirrors,
     /// A hash of the ids, partitions and settings of the source's topics, as they were last read.
     pub source_digest: Option<u64>,
@@ -85,6 +88,7 @@ pub struct TopicFindings {
 
 /// A mirror whose source has given its name to another topic.
 pub struct ReplacedMirror {
+    /// The mirror's own id.
     pub id: Uuid,
     /// The id of that other topic.
     pub successor: Uuid,
@@ -171,6 +175,7 @@ impl SourceTopic {
 }
 
 impl Topics {
+    /// Has no mirrors yet. `is_switch` says whether they are about to be opened.
     pub fn new(source: Admin, destination: Admin, selection: TopicSelection, is_switch: bool) -> Topics {
         Topics {
             source,
@@ -191,10 +196,11 @@ impl Topics {
     }
 
     /// Whether the user has asked for all topics, apart from excluded ones.
-    pub fn wants_all(&self) -> bool {
+    pub(crate) fn wants_all(&self) -> bool {
         self.selection.included().next().is_none()
     }
 
+    /// The topics that the user has chosen.
     pub fn selection(&self) -> &TopicSelection {
         &self.selection
     }

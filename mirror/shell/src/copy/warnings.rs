@@ -5,7 +5,7 @@ use klamm_protocol::messages::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::{ErrorCode, Str};
 
 /// A name that no topic or group has. A user who may describe it is not limited to some names.
-pub const PROBE: Str = Str::from_static("klamm-mirror-probe");
+pub(crate) const PROBE: Str = Str::from_static("klamm-mirror-probe");
 
 /// The beginning of the problem about an old primary's mirror that only an operator may replace. `klamm standby sync` fails on it.
 pub const INCOMPLETE_MIRROR: &str = "records are missing in the mirror";
@@ -27,7 +27,7 @@ pub fn listed(sentence: &str, names: impl IntoIterator<Item = String>) -> Option
 }
 
 /// A broker leaves out of its list the groups that the user may not describe.
-pub async fn sees_all_groups(source: &Admin) -> Result<bool, Error> {
+pub(crate) async fn sees_all_groups(source: &Admin) -> Result<bool, Error> {
     let request = DescribeGroupsRequest {
         groups: vec![PROBE],
         include_authorized_operations: false,
@@ -38,7 +38,7 @@ pub async fn sees_all_groups(source: &Admin) -> Result<bool, Error> {
 }
 
 /// Those of these topics that the user may not describe, whether they exist or not.
-pub async fn unseen_topics(source: &Admin, names: &[Str]) -> Result<Vec<Str>, Error> {
+pub(crate) async fn unseen_topics(source: &Admin, names: &[Str]) -> Result<Vec<Str>, Error> {
     // A sibling keeps the names out of the metadata from which the mirror takes its topics.
     let metadata = source.cluster().sibling().refresh(Some(names), false).await?;
     let is_denied = |name: &&Str| {

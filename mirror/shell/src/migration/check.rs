@@ -45,8 +45,11 @@ const BROKER_SETTINGS: [&str; 6] = [
 
 /// The mirrors to check. In a dry run, one that does not exist yet has the id zero.
 pub struct MigrationCheck<'a> {
+    /// Both clusters, and the mirrors.
     pub topics: &'a Topics,
+    /// What earlier runs have noted.
     pub state: &'a MirrorState,
+    /// The start and the retention that the user has chosen.
     pub bounds: &'a MirrorBounds,
     /// The value of `--start-from` in this run.
     pub start_from: Option<TimeSpec>,

@@ -19,7 +19,7 @@ use crate::copy::topics::Mirrors;
 const RECOMMIT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Groups whose members share records (KIP-932) commit no offsets.
-pub const SHARE: &str = "share";
+pub(crate) const SHARE: &str = "share";
 
 /// A group's committed offsets, by partition.
 type CommittedOffsets = BTreeMap<TopicPartition, CommittedOffset>;
@@ -62,6 +62,7 @@ fn blocked_by_members(group: &Str, topics: BTreeSet<&str>) -> Error {
 }
 
 impl Groups {
+    /// Has copied no offset yet.
     pub fn new(source: Admin, destination: Admin) -> Groups {
         Groups {
             source,

@@ -28,7 +28,7 @@ const MIRROR_OPERATIONS: [Operation; 5] = [
 
 /// The user of `klamm mirror` in the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MirrorUser {
+pub(crate) enum MirrorUser {
     /// No ACL applies to it.
     Super,
     Principal(String),
@@ -37,7 +37,7 @@ pub enum MirrorUser {
 }
 
 /// What a copy must leave intact in the destination.
-pub struct LockoutGuard<'a> {
+pub(crate) struct LockoutGuard<'a> {
     pub user: &'a MirrorUser,
     /// The ACLs that are no copies.
     pub own_acls: &'a [Acl],
@@ -50,7 +50,11 @@ pub struct LockoutGuard<'a> {
 
 impl LockoutGuard<'_> {
     /// Why the `added` ACLs must not join the `present` ones, as a sentence with advice.
-    pub fn objection<'a>(&self, present: impl Iterator<Item = &'a Acl>, added: &[Acl]) -> Option<String> {
+    pub(crate) fn objection<'a>(
+        &self,
+        present: impl Iterator<Item = &'a Acl>,
+        added: &[Acl],
+    ) -> Option<String> {
         let change = RuleChange::new(present, added, self.allows_everyone);
         let on_cluster =
             |principal: &str| change.loss(principal, &ADMIN_OPERATIONS, ResourceType::Cluster, CLUSTER);
@@ -78,7 +82,7 @@ impl LockoutGuard<'_> {
     }
 
     /// The destination's own topics to which one of the `added` ACLs applies by its wildcard or prefix.
-    pub fn own_topics_under(&self, added: &[Acl]) -> Vec<String> {
+    pub(crate) fn own_topics_under(&self, added: &[Acl]) -> Vec<String> {
         let prefixes = added
             .iter()
             .filter(|acl| acl.resource_type == ResourceType::Topic);

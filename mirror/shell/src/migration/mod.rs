@@ -5,7 +5,7 @@
 
 pub mod check;
 pub mod groups;
-pub mod lockout;
+pub(crate) mod lockout;
 pub mod schemas;
 pub mod security;
 pub mod unverified;

@@ -85,6 +85,7 @@ impl SecurityCopy {
         }
     }
 
+    /// Whether ACLs are among what is copied.
     pub fn copies_acls(&self) -> bool {
         self.wanted.copy_acls
     }
@@ -127,7 +128,7 @@ impl SecurityCopy {
     }
 
     /// Finds the ACLs and quotas that the destination lacks, and that no option asks for.
-    pub async fn check_entries(&self, findings: &mut Findings) {
+    pub(crate) async fn check_entries(&self, findings: &mut Findings) {
         if !self.wanted.copy_acls {
             let read = async |admin: &Admin| Ok(read_acls(admin).await?.unwrap_or_default());
             findings.missing(Kind::Acls, self.compare(read, "--copy-acls", "Describe").await);

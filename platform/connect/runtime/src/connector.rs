@@ -20,7 +20,7 @@ use crate::names::{ANY, ConfigFinding, NameRule};
 use crate::settings::{RawConfig, Setting, Settings};
 
 /// The key in a source partition under which a signal is stored.
-pub const SIGNAL: &str = "klamm.signal";
+pub(crate) const SIGNAL: &str = "klamm.signal";
 
 /// A poll ends with the row that brings it to this size, so that large rows do not fill the memory.
 pub const POLL_BYTES_MAX: usize = 16 << 20;
@@ -64,21 +64,21 @@ pub fn row_size_refusal(bytes: usize) -> Option<String> {
 }
 
 /// Counts the records that a source's task has sent and that the brokers may not have yet.
-pub struct SourceMemory {
+pub(crate) struct SourceMemory {
     /// It is never empty, so that each task counts for [`poll_bytes`].
     permit: MemoryPermit,
     bytes: usize,
 }
 
 impl SourceMemory {
-    pub fn new() -> SourceMemory {
+    pub(crate) fn new() -> SourceMemory {
         let mut permit = CONNECT_SOURCES.permit();
         permit.resize(1);
         SourceMemory { permit, bytes: 0 }
     }
 
     /// Counts a record, and returns whether it is within the task's share. A converter may make it far larger than its row.
-    pub fn add(&mut self, bytes: usize) -> bool {
+    pub(crate) fn add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         if self.bytes < self.permit.bytes() + POLL_BYTES_MIN {
             return true;
@@ -88,12 +88,12 @@ impl SourceMemory {
     }
 
     /// Whether no record is counted.
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.bytes == 0
     }
 
     /// Call it once the brokers have all records.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.bytes = 0;
         self.permit.resize(1);
     }
@@ -330,7 +330,7 @@ pub trait Source: Sized + Send + 'static {
     }
 }
 
-pub fn no_signals(_: &Json) -> Result<(), ConnectError> {
+pub(crate) fn no_signals(_: &Json) -> Result<(), ConnectError> {
     Err(ConnectError::Config(
         "connectors of this class take no signals, and have nothing to mend".to_owned(),
     ))
@@ -558,10 +558,10 @@ pub type GenerationLookup<'a> = Pin<Box<dyn Future<Output = Result<Generations, 
 /// which a sink may have written. Within a generation, an offset has only one record.
 #[derive(Clone, Debug, Default)]
 pub struct Generations {
-    pub present: u64,
-    pub records: Vec<u64>,
+    pub(crate) present: u64,
+    pub(crate) records: Vec<u64>,
     /// The history that holds for the topic of the first record.
-    pub history: Option<std::sync::Arc<klamm_client::key_generations::KeyGenerations>>,
+    pub(crate) history: Option<std::sync::Arc<klamm_client::key_generations::KeyGenerations>>,
 }
 
 impl Generations {
@@ -594,4 +594,4 @@ pub fn topic_in_generation(topic: &Str, generation: u64) -> Str {
 pub type Confirmation<'a> = Pin<Box<dyn Future<Output = Result<(), ConnectError>> + Send + 'a>>;
 
 /// A boxed future, for code that handles connectors of all types.
-pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

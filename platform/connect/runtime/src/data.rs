@@ -1,6 +1,7 @@
 //! Connect's data model: values with schemas, and records.
 
-pub use klamm_formats::data::{Data, Field, Kind, Schema, TimeKind, Value, logical};
+pub(crate) use klamm_formats::data::TimeKind;
+pub use klamm_formats::data::{Data, Field, Kind, Schema, Value, logical};
 use klamm_protocol::Str;
 
 /// A record between a source and a topic, or between a topic and a sink.
@@ -94,7 +95,7 @@ pub fn typed_time(value: &Value) -> Option<Data> {
 
 /// Replaces each [`Value::Time`] in a record by its number. With `keeps_types`, a whole key or value gets its schema, and
 /// the entries of its outermost map stay as they are. A header always gets its schema.
-pub fn settle_times(record: &mut Record, keeps_types: bool) {
+pub(crate) fn settle_times(record: &mut Record, keeps_types: bool) {
     fn to_numbers(value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(to_numbers),

@@ -17,14 +17,14 @@ use crate::worker::{Options, RestError};
 
 /// A query parameter of each request. A worker that receives it does not query its own external worker, so a URL that
 /// leads back causes no loop.
-pub const FROM_WORKER_PARAM: &str = "klamm.neighbour";
+pub(crate) const FROM_WORKER_PARAM: &str = "klamm.neighbour";
 
 /// The time limit for the external worker's response, so that it cannot hold up requests about this worker's own
 /// connectors.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The worker at `CONNECT_JAVA_WORKER_URL`.
-pub struct ExternalWorker {
+pub(crate) struct ExternalWorker {
     /// The URL, without credentials.
     url: String,
     user: Option<(String, Secret)>,
@@ -34,7 +34,7 @@ pub struct ExternalWorker {
 
 impl ExternalWorker {
     /// `None` without a valid URL.
-    pub fn from_options(options: &Options) -> Option<ExternalWorker> {
+    pub(crate) fn from_options(options: &Options) -> Option<ExternalWorker> {
         let text = options.defaults.get("java.worker.url")?.trim();
         let url = Url::parse(text).ok();
         let Some(mut url) = url.filter(|url| matches!(url.scheme(), "http" | "https")) else {
@@ -59,7 +59,7 @@ impl ExternalWorker {
 
     /// Lists the external worker's connectors by name, each with its `status` and `info`. While it does not respond,
     /// they are `UNASSIGNED`.
-    pub async fn list(&self) -> Map<String, Json> {
+    pub(crate) async fn list(&self) -> Map<String, Json> {
         let response = self.get("/connectors", "expand=status&expand=info&").await;
         let mut names = lock(&self.names);
         let problem = match response {
@@ -86,7 +86,7 @@ impl ExternalWorker {
     ///
     /// # Errors
     /// 502 if it had the connector, and does not respond.
-    pub async fn show(&self, name: &str, path: &str) -> Result<Option<Json>, RestError> {
+    pub(crate) async fn show(&self, name: &str, path: &str) -> Result<Option<Json>, RestError> {
         self.get(path, "").await.or_else(|problem| {
             let names = lock(&self.names);
             match names.iter().any(|known| known == name) {
@@ -100,7 +100,7 @@ impl ExternalWorker {
     ///
     /// # Errors
     /// 409, and those of [`ExternalWorker::show`].
-    pub async fn reject_conflicts(&self, name: &str) -> Result<(), RestError> {
+    pub(crate) async fn reject_conflicts(&self, name: &str) -> Result<(), RestError> {
         if self
             .show(name, &format!("/connectors/{}", escaped(name)))
             .await?

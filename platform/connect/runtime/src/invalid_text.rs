@@ -75,7 +75,7 @@ fn escaped_byte(text: &[u8]) -> Option<u8> {
 }
 
 /// Replaces the escapes of unpaired surrogates in JSON, which its grammar allows. `None` if there are none.
-pub fn without_lone_surrogates(json: &[u8], is_key: bool) -> Option<Vec<u8>> {
+pub(crate) fn without_lone_surrogates(json: &[u8], is_key: bool) -> Option<Vec<u8>> {
     let code_unit = |bytes: &[u8]| {
         let digits = hex::decode(bytes.strip_prefix(b"\\u")?.get(..4)?).ok()?;
         Some(u16::from_be_bytes(digits.try_into().ok()?))

@@ -23,7 +23,7 @@ pub fn float(number: f64, is_single: bool) -> String {
 ///
 /// # Errors
 /// If it has too many digits.
-pub fn decimal(unscaled: &[u8], scale: i32) -> Result<String, String> {
+pub(crate) fn decimal(unscaled: &[u8], scale: i32) -> Result<String, String> {
     let whole = klamm_formats::decimal::checked_text(unscaled, 0)?;
     let digits = whole.trim_start_matches('-');
     let exponent = digits.len() as i64 - 1 - i64::from(scale);
@@ -39,7 +39,7 @@ pub fn decimal(unscaled: &[u8], scale: i32) -> Result<String, String> {
 ///
 /// That class looks only at the number, and so drops the date of everything before 2 January 1970. Here the schema decides
 /// whether there is a date.
-pub fn time(schema: Option<&Schema>, value: &Value) -> Option<String> {
+pub(crate) fn time(schema: Option<&Schema>, value: &Value) -> Option<String> {
     let Value::Int(number) = *value else { return None };
     let (ms, pattern) = match schema?.name.as_deref()? {
         logical::DATE => (number.checked_mul(DAY_MS)?, "yyyy-MM-dd"),

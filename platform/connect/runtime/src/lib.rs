@@ -28,4 +28,4 @@ pub mod worker;
 
 pub use error::ConnectError;
 pub use rest::serve;
-pub use worker::{Options, Worker};
+pub use worker::Options;

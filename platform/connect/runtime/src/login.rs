@@ -11,6 +11,7 @@ use crate::ConnectError;
 pub enum Login {
     /// The system that the connector reads or writes.
     Connector,
+    /// The schema registry of the task's converters.
     Registry,
 }
 
@@ -19,13 +20,13 @@ tokio::task_local! {
 }
 
 /// Runs all attempts of a task or a connector, which have the same settings.
-pub async fn remembered<T>(attempts: impl Future<Output = T>) -> T {
+pub(crate) async fn remembered<T>(attempts: impl Future<Output = T>) -> T {
     WORKED.scope(RefCell::default(), attempts).await
 }
 
 impl Login {
     /// Notes that the system has accepted the present task.
-    pub fn note_success(self) {
+    pub(crate) fn note_success(self) {
         // Without a worker, nothing retries.
         let _ = WORKED.try_with(|worked| worked.borrow_mut().insert(self));
     }

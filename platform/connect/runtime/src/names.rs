@@ -136,7 +136,7 @@ impl std::fmt::Display for ConfigFinding {
 }
 
 /// A catch-all rule that accepts every setting name.
-pub const ANY: &[NameRule] = &[NameRule::served("*")];
+pub(crate) const ANY: &[NameRule] = &[NameRule::served("*")];
 
 /// The advice for a class, a database or a feature that Klamm lacks.
 pub const USE_KAFKA_CONNECT: &str = crate::settings::USE_KAFKA_CONNECT;
@@ -164,7 +164,7 @@ pub fn review(tables: SettingTables, names: &[&[NameRule]], raw_config: &RawConf
 ///
 /// # Errors
 /// [`ConnectError::Config`] with each unsafe setting.
-pub fn admit(findings: &[ConfigFinding]) -> Result<(), ConnectError> {
+pub(crate) fn admit(findings: &[ConfigFinding]) -> Result<(), ConnectError> {
     let harmful = findings
         .iter()
         .filter(|finding| finding.verdict == SupportLevel::Unsafe);

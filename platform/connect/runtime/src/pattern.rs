@@ -58,7 +58,7 @@ impl Regex {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if that takes too much work.
-    pub fn try_match(&self, name: &str) -> Result<bool, ConnectError> {
+    pub(crate) fn try_match(&self, name: &str) -> Result<bool, ConnectError> {
         let limit = StepLimit::new(MATCHING_STEPS_MAX);
         let matched = self
             .compiled_for(name)?
@@ -110,7 +110,9 @@ impl Regex {
 }
 
 /// Runs a step of a task, and fails it if a call of [`Regex::is_match`] has given up.
-pub async fn checked<T>(step: impl Future<Output = Result<T, ConnectError>>) -> Result<T, ConnectError> {
+pub(crate) async fn checked<T>(
+    step: impl Future<Output = Result<T, ConnectError>>,
+) -> Result<T, ConnectError> {
     let step = Box::pin(step);
     let checking = async {
         let result = step.await;
@@ -136,6 +138,7 @@ impl From<Vec<Regex>> for RegexList {
 }
 
 impl RegexList {
+    /// Whether it has no pattern.
     pub fn is_empty(&self) -> bool {
         self.patterns.is_empty()
     }
@@ -164,7 +167,7 @@ pub fn whole(pattern: &str) -> Result<Regex, String> {
 }
 
 /// Compiles a list of patterns.
-pub fn whole_list(patterns: &[impl AsRef<str>]) -> Result<Vec<Regex>, String> {
+pub(crate) fn whole_list(patterns: &[impl AsRef<str>]) -> Result<Vec<Regex>, String> {
     compiled(patterns, false)
 }
 

@@ -79,7 +79,7 @@ impl RestServer {
         let (options, plugins) = (self.options.clone(), self.plugins.clone());
         let start = async move {
             let cluster = Cluster::connect(client).await?;
-            Ok::<_, RestError>(Worker::start_for(brokers, cluster, options, plugins).await?)
+            Ok::<_, RestError>(Worker::start(brokers, cluster, options, plugins).await?)
         };
         let no_threads = |error| RestError::new(500, format!("the worker cannot be started: {error}"));
         let started = match self.brokers {

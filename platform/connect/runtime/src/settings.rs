@@ -164,7 +164,7 @@ impl Setting {
 pub type SettingTables = &'static [&'static [Setting]];
 
 /// The settings of the tables, each once. A later table may repeat a setting, to give it other bounds.
-pub fn rows(tables: SettingTables) -> Vec<&'static Setting> {
+pub(crate) fn rows(tables: SettingTables) -> Vec<&'static Setting> {
     let mut rows: Vec<&Setting> = Vec::new();
     for setting in tables.iter().copied().flatten() {
         match rows.iter_mut().find(|known| known.name == setting.name) {
@@ -264,7 +264,7 @@ pub fn items(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The errors by setting. Every setting of the tables has an entry.
-pub fn faults(tables: SettingTables, raw_config: &RawConfig) -> BTreeMap<&'static str, Vec<String>> {
+pub(crate) fn faults(tables: SettingTables, raw_config: &RawConfig) -> BTreeMap<&'static str, Vec<String>> {
     let fault = |setting: &Setting| match (raw_config.get(setting.name), setting.default) {
         (Some(value), _) => setting.fault(value.trim()),
         (None, Some(_)) => None,
@@ -281,7 +281,7 @@ pub fn faults(tables: SettingTables, raw_config: &RawConfig) -> BTreeMap<&'stati
 
 /// The response to `PUT /connector-plugins/{class}/config/validate`. `more` has errors that only the connector can
 /// find.
-pub fn validation(
+pub(crate) fn validation(
     class: &str,
     tables: SettingTables,
     raw_config: &RawConfig,
@@ -327,7 +327,7 @@ pub fn validation(
 }
 
 /// A setting's description in the REST interface.
-pub fn definition(setting: &Setting, order: i32) -> Json {
+pub(crate) fn definition(setting: &Setting, order: i32) -> Json {
     json!({
         "name": setting.name,
         "type": setting.kind.name(),

@@ -13,12 +13,12 @@ use serde_json::json;
 use crate::data::{Record, SourceNotice};
 
 /// The beginning of each warning of a sink about its destination.
-pub const DESTINATION_DIFFERS: &str = "the destination may differ from its source";
+pub(crate) const DESTINATION_DIFFERS: &str = "the destination may differ from its source";
 
 const TABLES_TOPIC: Str = Str::from_static("_klamm-tables");
 
 /// `None` if the record is no such notice.
-pub fn cause(record: &Record) -> Option<&str> {
+pub(crate) fn cause(record: &Record) -> Option<&str> {
     match record.notice.as_deref()? {
         SourceNotice::StaleRows(cause) => Some(cause),
         SourceNotice::BadRow(_) => None,
@@ -26,13 +26,18 @@ pub fn cause(record: &Record) -> Option<&str> {
 }
 
 /// Whether any of the records is a notice.
-pub fn has_notice(records: &[Record]) -> bool {
+pub(crate) fn has_notice(records: &[Record]) -> bool {
     records.iter().any(|record| cause(record).is_some())
 }
 
 /// Writes a notice for the present end of a topic, if the cluster has tables. It is not part of the task's transaction:
 /// a task that restarts finds its cause again.
-pub async fn publish(cluster: &Cluster, producer: &Producer, topic: &Str, cause: &str) -> Result<(), Error> {
+pub(crate) async fn publish(
+    cluster: &Cluster,
+    producer: &Producer,
+    topic: &Str,
+    cause: &str,
+) -> Result<(), Error> {
     let admin = Admin::new(cluster.clone());
     let write = async {
         admin.topic(&TABLES_TOPIC).await?;

@@ -3,12 +3,16 @@
 /// How the warning about a skipped truncation begins.
 pub const EMPTIED: &str = "a table was emptied, and its rows stay in the topic";
 
-/// The causes in notices of stale rows.
+/// The cause in a notice of stale rows after a TRUNCATE.
 pub const SKIPPED_TRUNCATION: &str = "its table was emptied or replaced, and the connector sends no truncate event without skipped.operations=none";
+/// The cause for a table that has taken the name of another.
 pub const REPLACED_TABLE: &str =
     "its table was created again or not captured for a while, and has had no truncate event since";
+/// The cause for a partitioned table.
 pub const LOST_PARTITIONS: &str = "partitions of its table were dropped, detached or emptied";
+/// The cause for rows whose keys have changed without an event.
 pub const REWRITTEN_KEYS: &str = "an ALTER TABLE has replaced, rounded or padded a column of its table's key";
+/// The cause after a part of the database's log was lost.
 pub const MISSED_CHANGES: &str = "the connector has gone on after a gap in the changes";
 
 /// The warning about a truncation that `skipped.operations` leaves out.
@@ -18,9 +22,10 @@ pub fn skipped_truncation(table: &str) -> String {
     )
 }
 
-/// The words by which `/health` finds a warning about placeholders, and one about missed changes, in a task's status.
+/// The words by which `/health` finds a warning about placeholders in a task's status.
 /// Only the status's text reaches the other workers.
 pub const PLACEHOLDER: &str = "has a placeholder for the unchanged large value";
+/// Like [`PLACEHOLDER`], for a warning about missed changes.
 pub const LACKS_CHANGES: &str = "updates and deletions may be missing";
 
 /// How a warning about a table begins whose updates fail because it is published.

@@ -6,7 +6,7 @@ use super::signal::IncrementalProgress;
 
 /// What a poll of a stream has read.
 #[derive(Clone, Copy, Default)]
-pub struct PollSummary {
+pub(crate) struct PollSummary {
     pub records: usize,
     /// Whether it has ended at its limit.
     pub is_full: bool,
@@ -16,7 +16,7 @@ pub struct PollSummary {
 
 impl PollSummary {
     /// The chunks of an incremental snapshot are a backlog too, but the changes between them may be live.
-    pub fn has_backlog(self, snapshots: &IncrementalProgress) -> bool {
+    pub(crate) fn has_backlog(self, snapshots: &IncrementalProgress) -> bool {
         match snapshots.tables.is_empty() || snapshots.paused {
             true => self.is_full,
             false => !self.has_changes && self.records >= FULL_POLL_RECORDS,

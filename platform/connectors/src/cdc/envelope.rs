@@ -19,7 +19,7 @@ use crate::jdbc::TableId;
 
 /// The settings for topics, schemas and change events that all tables of a connector share.
 #[derive(Clone, Debug, Default)]
-pub struct EnvelopeOptions {
+pub(crate) struct EnvelopeOptions {
     /// `topic.prefix`.
     pub prefix: String,
     /// How columns are mapped.
@@ -45,18 +45,18 @@ pub struct EnvelopeOptions {
 
 impl EnvelopeOptions {
     /// Whether records of an operation are left out.
-    pub fn skips(&self, operation: &str) -> bool {
+    pub(crate) fn skips(&self, operation: &str) -> bool {
         self.skipped.iter().any(|skipped| skipped == operation)
     }
 
     /// The topic with these parts in its name.
-    pub fn topic(&self, parts: &[&str]) -> String {
+    pub(crate) fn topic(&self, parts: &[&str]) -> String {
         let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
         parts.join(&self.delimiter).replace(is_invalid, "_")
     }
 
     /// The notice that a table has lost rows for which its topic gets no delete record.
-    pub fn stale_rows(&self, table: &TableId, cause: &str) -> Record {
+    pub(crate) fn stale_rows(&self, table: &TableId, cause: &str) -> Record {
         let topic = self.topic(&[&self.prefix, &table.schema, &table.name]);
         SourceNotice::StaleRows(cause.to_owned()).for_topic(topic.into())
     }
@@ -73,12 +73,12 @@ fn adjusted(name: &str, also: &str) -> String {
     format!("{start}{name}")
 }
 
-pub fn plain(kind: Kind, optional: bool) -> Arc<Schema> {
+pub(crate) fn plain(kind: Kind, optional: bool) -> Arc<Schema> {
     Arc::new(Schema::new(kind).optional(optional))
 }
 
 /// One of Debezium's structs, with fields `(name, kind, whether it may be null)`.
-pub fn structure(name: &str, fields: &[(&str, Kind, bool)]) -> Schema {
+pub(crate) fn structure(name: &str, fields: &[(&str, Kind, bool)]) -> Schema {
     let fields = fields
         .iter()
         .map(|(name, kind, optional)| ((*name).to_owned(), plain(kind.clone(), *optional)));
@@ -86,7 +86,7 @@ pub fn structure(name: &str, fields: &[(&str, Kind, bool)]) -> Schema {
 }
 
 /// The schema of `source`: the fields that all of Debezium's connectors have, and then the connector's `own`.
-pub fn source_schema(connector: &str, own: &[(&str, Kind, bool)]) -> Arc<Schema> {
+pub(crate) fn source_schema(connector: &str, own: &[(&str, Kind, bool)]) -> Arc<Schema> {
     use Kind::{Int64, String as Text};
     let common = [
         ("version", Text, false),
@@ -141,7 +141,7 @@ fn envelope_schema(topic: &str, row: &Arc<Schema>, source: Arc<Schema>) -> Schem
 }
 
 /// The `source` and the `transaction` of a change; `None` for a tombstone.
-pub fn source_and_transaction(record: &mut Record) -> Option<(&mut [Value], &mut Value)> {
+pub(crate) fn source_and_transaction(record: &mut Record) -> Option<(&mut [Value], &mut Value)> {
     match &mut record.value.value {
         Value::Struct(envelope) => match &mut envelope[..] {
             [_, _, Value::Struct(source), transaction, ..] => Some((source, transaction)),
@@ -152,7 +152,7 @@ pub fn source_and_transaction(record: &mut Record) -> Option<(&mut [Value], &mut
 }
 
 /// The new row of a change; `None` if it has none.
-pub fn after(record: &mut Record) -> Option<&mut Value> {
+pub(crate) fn after(record: &mut Record) -> Option<&mut Value> {
     match &mut record.value.value {
         Value::Struct(envelope) => envelope.get_mut(1).filter(|row| !row.is_null()),
         _ => None,
@@ -160,7 +160,7 @@ pub fn after(record: &mut Record) -> Option<&mut Value> {
 }
 
 /// Sets `source.snapshot`.
-pub fn set_snapshot(record: &mut Record, marker: &'static str) {
+pub(crate) fn set_snapshot(record: &mut Record, marker: &'static str) {
     if let Some((source, _)) = source_and_transaction(record) {
         source[SNAPSHOT] = Value::String(Str::from_static(marker));
     }
@@ -168,18 +168,18 @@ pub fn set_snapshot(record: &mut Record, marker: &'static str) {
 
 /// Where a change comes from, and when it was read.
 #[derive(Clone, Debug)]
-pub struct ChangeMetadata {
+pub(crate) struct ChangeMetadata {
     pub source: Value,
     /// In microseconds since 1970.
     pub now_us: i64,
 }
 
 /// The names and schemas of columns.
-pub type Fields = Vec<(String, Arc<Schema>)>;
+pub(crate) type Fields = Vec<(String, Arc<Schema>)>;
 
 /// Builds the change events of one table.
 #[derive(Debug)]
-pub struct EnvelopeBuilder {
+pub(crate) struct EnvelopeBuilder {
     /// `None` for a table without a key.
     key: Option<Arc<Schema>>,
     /// The schema of keys with [`EXACT_KEY`].
@@ -195,7 +195,7 @@ pub struct EnvelopeBuilder {
 impl EnvelopeBuilder {
     /// # Errors
     /// [`ConnectError::Config`] if two columns would share a field.
-    pub fn new(
+    pub(crate) fn new(
         naming: &Arc<EnvelopeOptions>,
         (schema, table): (&str, &str),
         source: Arc<Schema>,
@@ -239,7 +239,7 @@ impl EnvelopeBuilder {
     }
 
     /// Whether every record has a key.
-    pub fn has_keys(&self, is_unique_index: bool) -> bool {
+    pub(crate) fn has_keys(&self, is_unique_index: bool) -> bool {
         let allows_null = |key: &Schema| key.fields().iter().any(|field| field.schema.optional);
         self.key
             .as_deref()
@@ -248,7 +248,7 @@ impl EnvelopeBuilder {
 
     /// The key with these values. NULL in a unique index identifies no row, so such a record has no key. `inexact` has
     /// the columns whose values have lost a part.
-    pub fn key(
+    pub(crate) fn key(
         &self,
         mut values: Vec<Value>,
         is_unique_index: bool,
@@ -288,7 +288,7 @@ impl EnvelopeBuilder {
     ///
     /// # Errors
     /// Those of `before` and `after`.
-    pub fn update(
+    pub(crate) fn update(
         &self,
         (old_key, key): (Option<Data>, Data),
         before: &dyn Fn(bool) -> Result<Value, ConnectError>,
@@ -323,7 +323,7 @@ impl EnvelopeBuilder {
     }
 
     /// Appends the delete event for a row, and its tombstone.
-    pub fn delete(&self, key: Data, before: Value, stamp: ChangeMetadata, records: &mut Vec<Record>) {
+    pub(crate) fn delete(&self, key: Data, before: Value, stamp: ChangeMetadata, records: &mut Vec<Record>) {
         records.push(self.record(key.clone(), "d", before, Value::Null, stamp));
         if self.naming.tombstones && !key.value.is_null() {
             records.push(Record {
@@ -335,14 +335,14 @@ impl EnvelopeBuilder {
     }
 
     /// Builds the truncate event for the table, or a notice of stale rows if such events are skipped.
-    pub fn truncate(&self, stamp: ChangeMetadata) -> Record {
+    pub(crate) fn truncate(&self, stamp: ChangeMetadata) -> Record {
         match self.naming.skips("t") {
             true => SourceNotice::StaleRows(SKIPPED_TRUNCATION.to_owned()).for_topic(self.topic.clone()),
             false => self.record(Data::default(), "t", Value::Null, Value::Null, stamp),
         }
     }
 
-    pub fn record(
+    pub(crate) fn record(
         &self,
         key: Data,
         op: &'static str,
@@ -372,7 +372,7 @@ impl EnvelopeBuilder {
     ///
     /// # Errors
     /// Otherwise, that of `value`.
-    pub fn or_null(
+    pub(crate) fn or_null(
         &self,
         value: Result<Value, ConnectError>,
         schema: &Schema,
@@ -401,7 +401,7 @@ fn is_same(one: &Value, other: &Value) -> bool {
 }
 
 /// The heartbeat of a connector.
-pub fn heartbeat(prefix: &str, topic: &str, now_ms: i64) -> Record {
+pub(crate) fn heartbeat(prefix: &str, topic: &str, now_ms: i64) -> Record {
     let schema = |name: &str, field: &str, kind| {
         let fields = vec![Field {
             name: field.to_owned(),

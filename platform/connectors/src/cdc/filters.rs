@@ -7,7 +7,7 @@ use md5::{Digest, Md5};
 
 /// The include and exclude lists that select the captured tables and columns.
 #[derive(Debug)]
-pub struct CaptureFilters {
+pub(crate) struct CaptureFilters {
     schemas: (RegexList, RegexList),
     tables: (RegexList, RegexList),
     columns: (RegexList, RegexList),
@@ -25,7 +25,10 @@ impl CaptureFilters {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid pattern.
-    pub fn from_settings(settings: &Settings, container: &str) -> Result<CaptureFilters, ConnectError> {
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        container: &str,
+    ) -> Result<CaptureFilters, ConnectError> {
         let patterns = |name: String| {
             klamm_connect_runtime::pattern::whole_in_any_case(&settings.list(&name))
                 .map(RegexList::from)
@@ -69,34 +72,34 @@ impl CaptureFilters {
     }
 
     /// Whether a table is captured.
-    pub fn table(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn table(&self, schema: &str, table: &str) -> bool {
         self.has_signals(schema, table)
             || (CaptureFilters::has(&self.schemas, schema)
                 && CaptureFilters::has(&self.tables, &format!("{schema}.{table}")))
     }
 
-    pub fn excludes_columns(&self) -> bool {
+    pub(crate) fn excludes_columns(&self) -> bool {
         !self.columns.1.is_empty()
     }
 
     /// Whether tables of a schema or database may be read.
-    pub fn container(&self, name: &str) -> bool {
+    pub(crate) fn container(&self, name: &str) -> bool {
         CaptureFilters::has(&self.schemas, name)
     }
 
     /// Whether a table's new rows are signals.
-    pub fn has_signals(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn has_signals(&self, schema: &str, table: &str) -> bool {
         self.signals.split_once('.') == Some((schema, table))
     }
 
     /// The index of a table's pattern in `table.include.list`, which is the order of the initial snapshot.
-    pub fn rank(&self, schema: &str, table: &str) -> Option<usize> {
+    pub(crate) fn rank(&self, schema: &str, table: &str) -> Option<usize> {
         let name = format!("{schema}.{table}");
         self.tables.0.matching(&name).next()
     }
 
     /// The patterns of `table.include.list` that match none of these names.
-    pub fn unmatched(&self, names: &[String]) -> Vec<&str> {
+    pub(crate) fn unmatched(&self, names: &[String]) -> Vec<&str> {
         let mut unmatched: Vec<_> = self.listed.iter().map(|text| Some(text.as_str())).collect();
         for position in names.iter().flat_map(|name| self.tables.0.matching(name)) {
             unmatched[position] = None;
@@ -105,12 +108,12 @@ impl CaptureFilters {
     }
 
     /// Whether a column is captured.
-    pub fn column(&self, schema: &str, table: &str, column: &str) -> bool {
+    pub(crate) fn column(&self, schema: &str, table: &str, column: &str) -> bool {
         CaptureFilters::has(&self.columns, &format!("{schema}.{table}.{column}"))
     }
 
     /// Whether the lists leave no table out.
-    pub fn is_all(&self) -> bool {
+    pub(crate) fn is_all(&self) -> bool {
         [&self.schemas, &self.tables]
             .iter()
             .all(|(included, excluded)| included.is_empty() && excluded.is_empty())
@@ -118,7 +121,7 @@ impl CaptureFilters {
 }
 
 /// A short hash that represents a text in offsets.
-pub fn digest(text: &str) -> u32 {
+pub(crate) fn digest(text: &str) -> u32 {
     let sum = Md5::digest(text.as_bytes());
     u32::from_be_bytes([sum[0], sum[1], sum[2], sum[3]])
 }

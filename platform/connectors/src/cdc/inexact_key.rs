@@ -4,11 +4,11 @@
 //! of all other rows equal Debezium's, also in their schema.
 
 /// The field that tells apart keys whose other fields are equal.
-pub const EXACT_KEY: &str = "__exact_key";
+pub(crate) const EXACT_KEY: &str = "__exact_key";
 
 /// Why different values of a key's column become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyLoss {
+pub(crate) enum KeyLoss {
     ZeroDate,
     Century,
     Microseconds,
@@ -19,7 +19,7 @@ pub enum KeyLoss {
 
 /// A value that its field does not hold exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InexactValue {
+pub(crate) struct InexactValue {
     pub loss: KeyLoss,
     /// The exact value. It is the same in a snapshot and in the log.
     pub text: String,
@@ -27,7 +27,7 @@ pub struct InexactValue {
 
 impl InexactValue {
     /// The loss if a decimal becomes a double. Of all decimals that become one double, the one that it prints as is exact.
-    pub fn of_decimal(text: &str) -> Option<InexactValue> {
+    pub(crate) fn of_decimal(text: &str) -> Option<InexactValue> {
         let text = match text.contains('.') {
             true => text.trim_end_matches('0').trim_end_matches('.'),
             false => text,
@@ -44,7 +44,7 @@ impl InexactValue {
 
 impl KeyLoss {
     /// The warning for a connector that `shares_keys`, or that adds [`EXACT_KEY`].
-    pub fn warning(self, table: &str, column: &str, shares_keys: bool) -> String {
+    pub(crate) fn warning(self, table: &str, column: &str, shares_keys: bool) -> String {
         let loss = match self {
             KeyLoss::ZeroDate => "all dates with zeros become one value; give those rows real dates",
             KeyLoss::Century => "years below 100 are moved; enable.time.adjuster=false keeps them",

@@ -19,10 +19,10 @@ const TABLES_MAX: usize = 1000;
 const REPEATED_MAX: usize = 10;
 
 /// Which transactions a view has: a binlog's file and position, or PostgreSQL's snapshot and the end of its log.
-pub type StoredView = (String, u64);
+pub(crate) type StoredView = (String, u64);
 
 /// How the view of a snapshot relates to the position from which the log will be read.
-pub enum ViewPosition {
+pub(crate) enum ViewPosition {
     /// The view is at that position, or no log is read.
     Same,
     /// The view is later, as in a retry. It is `None` if the stream may not skip its changes.
@@ -31,7 +31,7 @@ pub enum ViewPosition {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct KeylessTables {
+pub(crate) struct KeylessTables {
     /// The tables whose topics have rows of the unfinished snapshot.
     written: BTreeSet<String>,
     /// Whether `written` lacks tables, and whether it did so when this attempt began.
@@ -45,7 +45,7 @@ pub struct KeylessTables {
 }
 
 impl KeylessTables {
-    pub fn from_offset(offset: &Json, in_snapshot: bool) -> KeylessTables {
+    pub(crate) fn from_offset(offset: &Json, in_snapshot: bool) -> KeylessTables {
         let stored = offset["keyless"].as_str();
         // Version 0.2.0 did not store which tables it had written.
         let mut tables = stored
@@ -58,7 +58,7 @@ impl KeylessTables {
         tables
     }
 
-    pub fn add_to_offset(&self, offset: &mut Json, in_snapshot: bool) {
+    pub(crate) fn add_to_offset(&self, offset: &mut Json, in_snapshot: bool) {
         if in_snapshot || *self != KeylessTables::default() {
             // As text: Kafka Connect refuses offsets with nested values.
             offset["keyless"] = json!(self).to_string().into();
@@ -66,7 +66,12 @@ impl KeylessTables {
     }
 
     /// Notes that an attempt reads a table. Returns whether a truncate event has to precede its rows.
-    pub fn open_table(&mut self, table: &str, can_truncate: bool, view_position: &ViewPosition) -> bool {
+    pub(crate) fn open_table(
+        &mut self,
+        table: &str,
+        can_truncate: bool,
+        view_position: &ViewPosition,
+    ) -> bool {
         let has_rows = self.was_incomplete || self.written.contains(table);
         if has_rows && !can_truncate {
             // The log has the deletions of the earlier rows, so it is not skipped.
@@ -93,45 +98,45 @@ impl KeylessTables {
     }
 
     /// Notes that a table's topic gets rows. Returns whether it had none before.
-    pub fn add_written(&mut self, table: &str) -> bool {
+    pub(crate) fn add_written(&mut self, table: &str) -> bool {
         self.is_incomplete |= self.written.len() >= TABLES_MAX;
         self.written.len() < TABLES_MAX && self.written.insert(table.to_owned())
     }
 
-    pub fn is_written(&self, table: &str) -> bool {
+    pub(crate) fn is_written(&self, table: &str) -> bool {
         self.written.contains(table)
     }
 
     /// Takes back [`KeylessTables::add_written`] for rows that were dropped before their commit.
-    pub fn remove_written(&mut self, table: &str) {
+    pub(crate) fn remove_written(&mut self, table: &str) {
         self.written.remove(table);
     }
 
-    pub fn end_snapshot(&mut self) {
+    pub(crate) fn end_snapshot(&mut self) {
         self.written.clear();
         (self.is_incomplete, self.was_incomplete) = (false, false);
     }
 
     /// The later view in which a table was read. The stream skips the table's changes in that view.
-    pub fn view_of(&self, schema: &str, name: &str) -> Option<&StoredView> {
+    pub(crate) fn view_of(&self, schema: &str, name: &str) -> Option<&StoredView> {
         let mut views = self.views.iter();
         let found = views.find(|(_, tables)| tables.contains(&format!("{schema}.{name}")));
         found.map(|(view, _)| view)
     }
 
     /// Keeps only the views that are still ahead of the stream.
-    pub fn retain_views(&mut self, is_ahead: impl Fn(&StoredView) -> bool) {
+    pub(crate) fn retain_views(&mut self, is_ahead: impl Fn(&StoredView) -> bool) {
         self.views.retain(|(view, _)| is_ahead(view));
     }
 
     /// Forgets the views after a failover, since they are those of another server.
-    pub fn forget_views(&mut self) {
+    pub(crate) fn forget_views(&mut self) {
         for (_, tables) in std::mem::take(&mut self.views) {
             tables.iter().for_each(|table| self.add_repeated(table));
         }
     }
 
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         (!self.repeated.is_empty()).then(|| {
             format!(
                 "the snapshot was interrupted, so rows without a key may be twice in the topics of {}. For exact topics, \
@@ -141,7 +146,7 @@ impl KeylessTables {
         })
     }
 
-    pub fn clear_warning(&mut self) {
+    pub(crate) fn clear_warning(&mut self) {
         self.repeated.clear();
     }
 

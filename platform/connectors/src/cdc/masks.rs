@@ -16,7 +16,7 @@ const STARS_MAX: usize = 1 << 16;
 
 /// How a column's values are masked.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Mask {
+pub(crate) enum Mask {
     /// This text, also in place of null.
     Fixed(klamm_protocol::Str),
     /// The hash of salt and value, in hexadecimal digits.
@@ -32,7 +32,7 @@ pub enum Mask {
 }
 
 /// A column that a mask is meant for.
-pub struct MaskedColumn<'a> {
+pub(crate) struct MaskedColumn<'a> {
     pub name: &'a str,
     /// The maximum number of characters of its values, if its type says so.
     pub length: Option<usize>,
@@ -43,7 +43,7 @@ pub struct MaskedColumn<'a> {
 
 impl Mask {
     /// The mask that a setting's name describes; `None` for other settings.
-    pub fn parse(name: &str) -> Option<Result<Mask, String>> {
+    pub(crate) fn parse(name: &str) -> Option<Result<Mask, String>> {
         let rest = name.strip_prefix("column.")?;
         if !rest.starts_with("mask.") && !rest.starts_with("truncate.") {
             return None;
@@ -92,7 +92,12 @@ impl Mask {
 
     /// The schema of a column under this mask; `None` if the mask does not apply. As in Debezium, a mask applies to text,
     /// and a truncation also to bytes.
-    pub fn schema(&self, schema: &Schema, table: &str, column: &MaskedColumn<'_>) -> Option<Arc<Schema>> {
+    pub(crate) fn schema(
+        &self,
+        schema: &Schema,
+        table: &str,
+        column: &MaskedColumn<'_>,
+    ) -> Option<Arc<Schema>> {
         let (marked, applies) = match self {
             Mask::Truncate(most) if column.length.is_some_and(|length| length <= *most) => return None,
             Mask::Truncate(most) => (
@@ -115,7 +120,7 @@ impl Mask {
     }
 
     /// The value for the topic. A hash is cut to the `length` of its column.
-    pub fn apply(&self, value: Value, length: Option<usize>) -> Value {
+    pub(crate) fn apply(&self, value: Value, length: Option<usize>) -> Value {
         match (self, value) {
             (Mask::Fixed(text), _) => Value::String(text.clone()),
             (Mask::Truncate(most), Value::String(text)) => {
@@ -181,12 +186,12 @@ fn serialized(text: &str) -> Vec<u8> {
 
 /// The masks of a connector, with the patterns of their columns.
 #[derive(Debug)]
-pub struct Masks(Vec<(RegexList, Mask)>);
+pub(crate) struct Masks(Vec<(RegexList, Mask)>);
 
 impl Masks {
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(raw_config: &RawConfig) -> Result<Masks, ConnectError> {
+    pub(crate) fn from_config(raw_config: &RawConfig) -> Result<Masks, ConnectError> {
         let mut masks = Vec::new();
         for (name, columns) in raw_config {
             let Some(mask) = Mask::parse(name) else { continue };
@@ -198,12 +203,12 @@ impl Masks {
         Ok(Masks(masks))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The mask of `schema.table.column`. The names are sorted, so one that hides wins over a truncation.
-    pub fn find(&self, column: &str) -> Option<&Mask> {
+    pub(crate) fn find(&self, column: &str) -> Option<&Mask> {
         let is_meant = |(patterns, _): &&(RegexList, Mask)| patterns.is_match(column);
         self.0.iter().find(is_meant).map(|(_, mask)| mask)
     }

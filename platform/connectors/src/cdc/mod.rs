@@ -28,5 +28,5 @@ mod types;
 
 #[cfg(feature = "fuzzing")]
 pub use mysql::any_bytes;
-pub use mysql::{MariaDbSource, MySqlSource};
-pub use postgres::PostgresSource;
+pub(crate) use mysql::{MariaDbSource, MySqlSource};
+pub(crate) use postgres::PostgresSource;

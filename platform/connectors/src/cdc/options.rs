@@ -23,7 +23,7 @@ use crate::postgres::text_parser::Encoding;
 const DISTINCT_KEYS: &str = "distinct_keys";
 
 /// A column's metadata from the database's catalog.
-pub struct ColumnInfo<'a> {
+pub(crate) struct ColumnInfo<'a> {
     pub name: &'a str,
     /// Its position in the key, from 1; 0 for none.
     pub key: usize,
@@ -35,7 +35,7 @@ pub struct ColumnInfo<'a> {
 }
 
 /// How a column appears in records: in the key, excluded, or masked.
-pub struct ColumnRole {
+pub(crate) struct ColumnRole {
     /// Its position in the record's key, from 1; 0 for none.
     pub key: usize,
     /// Whether that key is a unique index, which any number of rows may have NULL in.
@@ -47,7 +47,7 @@ pub struct ColumnRole {
 
 /// The settings, in the form that snapshots and streams need.
 #[derive(Debug)]
-pub struct CommonOptions {
+pub(crate) struct CommonOptions {
     pub naming: Arc<EnvelopeOptions>,
     pub filters: CaptureFilters,
     /// `message.key.columns`: each `schema.table.column` as text and as a pattern.
@@ -83,7 +83,7 @@ pub struct CommonOptions {
 
 impl CommonOptions {
     /// Parses the shared settings. `container` is the database's term for what holds tables: schema or database.
-    pub fn from_settings(settings: &Settings, container: &str) -> Result<CommonOptions, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings, container: &str) -> Result<CommonOptions, ConnectError> {
         let naming = naming(settings);
         let heartbeat = settings.millis("heartbeat.interval.ms");
         let heartbeat_prefix = settings
@@ -140,14 +140,14 @@ impl CommonOptions {
 
     /// Keeps the keys of a connector that began under 0.2.0 or Debezium. Under another key, no change would replace a
     /// row's earlier record. Compacted topics and some sinks would also reject a record without a key.
-    pub fn keep_keys(&mut self, stored: &SourceOffsets) {
+    pub(crate) fn keep_keys(&mut self, stored: &SourceOffsets) {
         Arc::make_mut(&mut self.naming).shares_keys = stored
             .get(&self.partition)
             .is_some_and(|offset| offset[DISTINCT_KEYS] != true);
     }
 
     /// Notes in a new offset what [`CommonOptions::keep_keys`] needs after a restart.
-    pub fn mark_keys(&self, positions: &mut SourceOffsets) {
+    pub(crate) fn mark_keys(&self, positions: &mut SourceOffsets) {
         if !self.naming.shares_keys
             && let Some(mut offset) = positions.get(&self.partition).cloned()
         {
@@ -157,25 +157,25 @@ impl CommonOptions {
     }
 
     /// The index of `schema.table.column` in `message.key.columns`.
-    pub fn key_position(&self, column: &str) -> Option<usize> {
+    pub(crate) fn key_position(&self, column: &str) -> Option<usize> {
         let (texts, patterns) = &self.keys;
         let by_text = texts.iter().position(|text| text == column);
         by_text.into_iter().chain(patterns.matching(column).next()).min()
     }
 
     /// Whether a column is masked, or left out of values.
-    pub fn hides(&self, table: &TableId, column: &str) -> bool {
+    pub(crate) fn hides(&self, table: &TableId, column: &str) -> bool {
         !self.filters.column(&table.schema, &table.name, column)
             || self.masks.find(&format!("{}.{column}", table.plain())).is_some()
     }
 
     /// Whether settings name columns to hide, which a migration could give other names.
-    pub fn hides_by_name(&self) -> bool {
+    pub(crate) fn hides_by_name(&self) -> bool {
         self.filters.excludes_columns() || !self.masks.is_empty()
     }
 
     /// The role of each column, under the settings for keys and columns.
-    pub fn roles(&self, schema: &str, name: &str, columns: &[ColumnInfo<'_>]) -> Vec<ColumnRole> {
+    pub(crate) fn roles(&self, schema: &str, name: &str, columns: &[ColumnInfo<'_>]) -> Vec<ColumnRole> {
         let whole = |column: &ColumnInfo<'_>| format!("{schema}.{name}.{}", column.name);
         let places: Vec<_> = columns
             .iter()
@@ -224,12 +224,12 @@ impl CommonOptions {
     }
 
     /// Whether the snapshot reads a table.
-    pub fn is_in_snapshot(&self, table: &TableId) -> bool {
+    pub(crate) fn is_in_snapshot(&self, table: &TableId) -> bool {
         self.copied.is_empty() || self.copied.is_match(&table.plain())
     }
 
     /// Whether the settings let a snapshot read all rows of a table.
-    pub fn snapshots_all_rows(&self, table: &TableId) -> bool {
+    pub(crate) fn snapshots_all_rows(&self, table: &TableId) -> bool {
         self.is_in_snapshot(table) && !self.selects.contains_key(&table.plain())
     }
 
@@ -238,7 +238,7 @@ impl CommonOptions {
     /// # Errors
     /// [`ConnectError::Config`] for an override whose table is not captured. The snapshot would otherwise read all rows
     /// of the table that the user meant.
-    pub fn check_selects(&self, is_captured: &dyn Fn(&str) -> bool) -> Result<(), ConnectError> {
+    pub(crate) fn check_selects(&self, is_captured: &dyn Fn(&str) -> bool) -> Result<(), ConnectError> {
         match self.selects.keys().find(|name| !is_captured(name)) {
             Some(name) => Err(ConnectError::Config(format!(
                 "snapshot.select.statement.overrides: {name} is no captured SCHEMA.TABLE"
@@ -328,10 +328,10 @@ fn selects(settings: &Settings) -> Result<BTreeMap<String, String>, ConnectError
     settings.list(NAME).into_iter().map(select).try_collect_map()
 }
 
-pub fn patterns(name: &str, texts: &[impl AsRef<str>]) -> Result<Vec<Regex>, ConnectError> {
+pub(crate) fn patterns(name: &str, texts: &[impl AsRef<str>]) -> Result<Vec<Regex>, ConnectError> {
     whole_in_any_case(texts).map_err(|error| ConnectError::Config(format!("{name}: {error}")))
 }
 
-pub fn invalid_setting(name: &str, what: &str) -> ConnectError {
+pub(crate) fn invalid_setting(name: &str, what: &str) -> ConnectError {
     ConnectError::Config(format!("{name}: {what} is wanted"))
 }

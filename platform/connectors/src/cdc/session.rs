@@ -6,10 +6,10 @@ use klamm_connect_runtime::ConnectError;
 use crate::jdbc::TableId;
 
 /// A row of a query, in the database's text; `None` is NULL.
-pub type TextRow = Vec<Option<Bytes>>;
+pub(crate) type TextRow = Vec<Option<Bytes>>;
 
 /// Why a query has failed.
-pub enum QueryError {
+pub(crate) enum QueryError {
     /// The query met a locked row, and was set not to wait for locks.
     Locked,
     /// The server has refused it with an error that is not known to pass. The condition in a signal may be the cause, so
@@ -21,7 +21,7 @@ pub enum QueryError {
 impl QueryError {
     /// Whether the error is known to be temporary, so that a retry can succeed. After any other error, a task
     /// gives up work that it can do without.
-    pub fn is_known_to_pass(&self) -> bool {
+    pub(crate) fn is_known_to_pass(&self) -> bool {
         match self {
             QueryError::Locked => true,
             QueryError::Refused(_) => false,
@@ -39,7 +39,7 @@ impl From<QueryError> for ConnectError {
     }
 }
 
-pub trait Session: Send {
+pub(crate) trait Session: Send {
     /// Sends a statement, and returns the names of its columns. All its rows have to be read before the next one.
     fn query(&mut self, sql: &str) -> impl Future<Output = Result<Vec<String>, QueryError>> + Send;
 
@@ -50,7 +50,7 @@ pub trait Session: Send {
 }
 
 /// The rows of a statement, up to the one that brings them to `bytes_max`. The others are read and dropped.
-pub async fn rows(
+pub(crate) async fn rows(
     session: &mut impl Session,
     sql: &str,
     bytes_max: usize,
@@ -66,6 +66,6 @@ pub async fn rows(
     Ok(rows)
 }
 
-pub fn size(row: &TextRow) -> usize {
+pub(crate) fn size(row: &TextRow) -> usize {
     row.iter().flatten().map(Bytes::len).sum()
 }

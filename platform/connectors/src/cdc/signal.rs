@@ -17,7 +17,7 @@ const PATTERNS_MAX: usize = 1000;
 
 /// A request to the connector.
 #[derive(Debug)]
-pub enum Signal {
+pub(crate) enum Signal {
     /// Snapshot the tables that match. For each, read only the rows that its filter selects.
     Execute {
         tables: Vec<Regex>,
@@ -33,7 +33,7 @@ pub enum Signal {
 
 impl Signal {
     /// Parses `{"type": ..., "data": ...}`.
-    pub fn from_json(signal: &Json) -> Result<Signal, String> {
+    pub(crate) fn from_json(signal: &Json) -> Result<Signal, String> {
         Signal::parse(signal["type"].as_str().unwrap_or_default(), &signal["data"])
     }
 
@@ -78,13 +78,13 @@ impl Signal {
 }
 
 /// Parses a signal on another thread: its patterns may take a second, and this thread may serve a broker's connections.
-pub async fn parse_signal(signal: Json) -> Result<Signal, String> {
+pub(crate) async fn parse_signal(signal: Json) -> Result<Signal, String> {
     let parsed = tokio::task::spawn_blocking(move || Signal::from_json(&signal)).await;
     parsed.map_err(|error| error.to_string())?
 }
 
 /// The signal in a new row of `signal.data.collection`: id, type, data. An invalid one is logged.
-pub fn signal_from_row([id, kind, data]: [&str; 3]) -> Option<Json> {
+pub(crate) fn signal_from_row([id, kind, data]: [&str; 3]) -> Option<Json> {
     // Debezium writes such rows as watermarks for its chunks, and may use the same table during a migration to Klamm.
     if kind.starts_with("snapshot-window-") {
         return None;
@@ -113,7 +113,7 @@ fn filter(condition: &Json) -> Result<String, String> {
 
 /// The progress of one table's incremental snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableSnapshot {
+pub(crate) struct TableSnapshot {
     pub schema: String,
     pub name: String,
     pub filter: Option<String>,
@@ -141,7 +141,7 @@ pub struct TableSnapshot {
 
 impl TableSnapshot {
     /// A snapshot of a whole table that has not begun.
-    pub fn of(table: &TableId) -> TableSnapshot {
+    pub(crate) fn of(table: &TableId) -> TableSnapshot {
         TableSnapshot {
             schema: table.schema.clone(),
             name: table.name.clone(),
@@ -150,11 +150,11 @@ impl TableSnapshot {
     }
 
     /// Whether its table's topic begins with it, and it has written no row yet.
-    pub fn precedes_all_events(&self) -> bool {
+    pub(crate) fn precedes_all_events(&self) -> bool {
         self.is_mandatory && self.is_first && self.after.is_empty()
     }
 
-    pub fn table(&self) -> TableId {
+    pub(crate) fn table(&self) -> TableId {
         TableId {
             schema: self.schema.clone(),
             name: self.name.clone(),
@@ -164,14 +164,14 @@ impl TableSnapshot {
 
 /// The queue of incremental snapshots. The first table is being read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IncrementalProgress {
+pub(crate) struct IncrementalProgress {
     pub tables: VecDeque<TableSnapshot>,
     pub paused: bool,
 }
 
 impl IncrementalProgress {
     /// Adds a table, unless the same copy waits already.
-    pub fn add(&mut self, table: &TableId, filter: Option<String>) {
+    pub(crate) fn add(&mut self, table: &TableId, filter: Option<String>) {
         let copying = TableSnapshot {
             filter,
             ..TableSnapshot::of(table)
@@ -182,7 +182,7 @@ impl IncrementalProgress {
     }
 
     /// Whether a mandatory snapshot of a whole table is queued, and has written no row yet.
-    pub fn awaits_snapshot(&self, table: &TableId) -> bool {
+    pub(crate) fn awaits_snapshot(&self, table: &TableId) -> bool {
         let awaits = |copying: &TableSnapshot| {
             copying.is_mandatory && copying.filter.is_none() && copying.after.is_empty()
         };
@@ -192,7 +192,7 @@ impl IncrementalProgress {
     }
 
     /// Queues a mandatory snapshot of a table whose topic lacks rows.
-    pub fn require_snapshot(&mut self, table: &TableId, replaces: bool) {
+    pub(crate) fn require_snapshot(&mut self, table: &TableId, replaces: bool) {
         let is_same = |copying: &TableSnapshot| copying.is_mandatory && copying.table() == *table;
         let replaces = replaces
             || self
@@ -218,7 +218,7 @@ impl IncrementalProgress {
     }
 
     /// Like [`IncrementalProgress::require_snapshot`], for a table none of whose rows are in its topic.
-    pub fn require_first_snapshot(&mut self, table: &TableId, replaces: bool) {
+    pub(crate) fn require_first_snapshot(&mut self, table: &TableId, replaces: bool) {
         self.require_snapshot(table, replaces);
         self.tables
             .back_mut()
@@ -227,14 +227,14 @@ impl IncrementalProgress {
     }
 
     /// Whether a table's topic begins with a snapshot that has written no row yet.
-    pub fn awaits_first_snapshot(&self, table: &TableId) -> bool {
+    pub(crate) fn awaits_first_snapshot(&self, table: &TableId) -> bool {
         let mut queued = self.tables.iter();
         queued.any(|copying| copying.precedes_all_events() && copying.table() == *table)
     }
 
     /// # Errors
     /// Why the signal has no effect.
-    pub fn apply(&mut self, signal: &Signal, captured: &[TableId]) -> Result<(), String> {
+    pub(crate) fn apply(&mut self, signal: &Signal, captured: &[TableId]) -> Result<(), String> {
         let matches = |patterns: &[Regex], table: &TableId| {
             patterns.iter().any(|pattern| pattern.is_match(&table.plain()))
         };
@@ -271,7 +271,7 @@ impl IncrementalProgress {
     }
 
     /// Applies a signal, and returns whether it was valid. An invalid one is logged.
-    pub async fn take(&mut self, signal: Json, captured: &[TableId]) -> bool {
+    pub(crate) async fn take(&mut self, signal: Json, captured: &[TableId]) -> bool {
         let id = signal["id"].as_str().unwrap_or("without an id").to_owned();
         let applied = parse_signal(signal)
             .await
@@ -283,7 +283,7 @@ impl IncrementalProgress {
 
     /// Records that a chunk of the first table was written. `rest` is the snapshot's progress after that chunk; `None`
     /// after the last one.
-    pub fn advance(&mut self, rest: Option<TableSnapshot>) {
+    pub(crate) fn advance(&mut self, rest: Option<TableSnapshot>) {
         match (self.tables.pop_front(), rest) {
             (_, Some(rest)) => self.tables.push_front(rest),
             (Some(done), None) => {
@@ -298,7 +298,7 @@ impl IncrementalProgress {
     /// # Errors
     /// If `lacks_rows`, that is, if its topic would be incomplete. The error names `repair_request`, with which the
     /// user accepts that.
-    pub fn skip_table(
+    pub(crate) fn skip_table(
         &mut self,
         error: &ConnectError,
         lacks_rows: bool,

@@ -19,7 +19,7 @@ use super::snapshot_marker::SnapshotMarker;
 use crate::jdbc::TableId;
 
 /// A column of a table, which a user's snapshot query may have to return.
-pub struct SelectedColumn {
+pub(crate) struct SelectedColumn {
     pub name: String,
     /// Whether the query must return it: it is in the key, or its field is required.
     pub is_needed: bool,
@@ -27,7 +27,7 @@ pub struct SelectedColumn {
 
 impl SelectedColumn {
     /// The columns with these names. Those with the indexes in `needed` are needed.
-    pub fn all<'a>(
+    pub(crate) fn all<'a>(
         names: impl Iterator<Item = &'a str>,
         needed: impl Iterator<Item = usize>,
     ) -> Vec<SelectedColumn> {
@@ -42,7 +42,7 @@ impl SelectedColumn {
 }
 
 /// The result of opening a table for the snapshot.
-pub enum OpenedTable<T> {
+pub(crate) enum OpenedTable<T> {
     /// The table, the query for its rows, and the columns of that query.
     Readable(T, String, Vec<SelectedColumn>),
     /// The settings exclude its rows from the snapshot.
@@ -52,7 +52,7 @@ pub enum OpenedTable<T> {
 }
 
 /// The database-specific part of the initial snapshot.
-pub trait SnapshotReader: Sync {
+pub(crate) trait SnapshotReader: Sync {
     type Options: AsRef<CommonOptions> + Sync;
     type Session: Session;
     /// The metadata of a table that is still to be read. `Table` is its form while it is read.
@@ -96,14 +96,14 @@ type ColumnIndexes = Vec<Option<usize>>;
 
 /// The first tables of a snapshot, whose rows are all in their topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FinishedTables {
+pub(crate) struct FinishedTables {
     count: usize,
     /// A digest of the settings and of those tables. If either has changed, the snapshot begins again.
     digest: u32,
 }
 
 impl FinishedTables {
-    pub fn from_offset(offset: &Json) -> FinishedTables {
+    pub(crate) fn from_offset(offset: &Json) -> FinishedTables {
         let parse = |text: &str| {
             let (count, digest) = text.split_once(':')?;
             Some(FinishedTables {
@@ -117,7 +117,7 @@ impl FinishedTables {
             .unwrap_or_default()
     }
 
-    pub fn add_to_offset(self, offset: &mut Json) {
+    pub(crate) fn add_to_offset(self, offset: &mut Json) {
         if self.count > 0 {
             offset["finished_tables"] = format!("{}:{}", self.count, self.digest).into();
         }
@@ -131,7 +131,7 @@ impl FinishedTables {
     }
 }
 
-pub struct Snapshot<T: SnapshotReader> {
+pub(crate) struct Snapshot<T: SnapshotReader> {
     pub tables: T,
     /// The tables whose rows have all been returned.
     pub finished: FinishedTables,
@@ -154,7 +154,7 @@ pub struct Snapshot<T: SnapshotReader> {
 
 impl<T: SnapshotReader> Snapshot<T> {
     /// Leaves out the tables that an `earlier` attempt has finished.
-    pub fn new(
+    pub(crate) fn new(
         common: &CommonOptions,
         tables: T,
         mut waiting: VecDeque<(TableId, T::Waiting)>,
@@ -185,7 +185,7 @@ impl<T: SnapshotReader> Snapshot<T> {
     }
 
     /// The next rows, and whether they are the last. The transaction has ended then.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &T::Options,
         session: &mut T::Session,

@@ -6,7 +6,7 @@ use super::envelope::set_snapshot;
 
 /// Holds the newest row back until it is known whether another one follows. The remaining tables may be empty.
 #[derive(Default)]
-pub struct SnapshotMarker {
+pub(crate) struct SnapshotMarker {
     held: Option<(Record, &'static str)>,
     /// Whether the current table has had a row.
     has_rows: bool,
@@ -16,7 +16,7 @@ pub struct SnapshotMarker {
 
 impl SnapshotMarker {
     /// Holds a row back, and returns the previous row with its marker set.
-    pub fn row(&mut self, record: Record) -> Option<Record> {
+    pub(crate) fn row(&mut self, record: Record) -> Option<Record> {
         let marker = match (self.has_rows, self.is_past_first_table) {
             (true, _) => "true",
             (false, true) => "first_in_data_collection",
@@ -26,7 +26,7 @@ impl SnapshotMarker {
         self.held.replace((record, marker)).map(marked)
     }
 
-    pub fn end_table(&mut self) {
+    pub(crate) fn end_table(&mut self) {
         if let Some((_, marker)) = &mut self.held
             && *marker != "first"
         {
@@ -35,17 +35,17 @@ impl SnapshotMarker {
         (self.has_rows, self.is_past_first_table) = (false, true);
     }
 
-    pub fn holds_row(&self) -> bool {
+    pub(crate) fn holds_row(&self) -> bool {
         self.held.is_some()
     }
 
     /// Returns the held row of a snapshot that is interrupted.
-    pub fn release(&mut self) -> Option<Record> {
+    pub(crate) fn release(&mut self) -> Option<Record> {
         self.held.take().map(marked)
     }
 
     /// Returns the held row, marked as the last one of the snapshot.
-    pub fn end(&mut self) -> Option<Record> {
+    pub(crate) fn end(&mut self) -> Option<Record> {
         self.held.take().map(|(record, _)| marked((record, "last")))
     }
 }

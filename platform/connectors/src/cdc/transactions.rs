@@ -12,7 +12,7 @@ use klamm_protocol::Str;
 use super::envelope::{plain, source_and_transaction, structure};
 
 /// A transaction, as its records name it.
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub id: Str,
     /// In microseconds since 1970.
     pub committed_us: i64,
@@ -20,7 +20,7 @@ pub struct Transaction {
 
 /// Counts the changes of the current transaction.
 #[derive(Debug)]
-pub struct TransactionMonitor {
+pub(crate) struct TransactionMonitor {
     topic: Str,
     /// The indexes in `source` of the schema's and the table's name.
     name_at: (usize, usize),
@@ -32,7 +32,7 @@ pub struct TransactionMonitor {
 }
 
 impl TransactionMonitor {
-    pub fn new(topic: Str, name_at: (usize, usize)) -> TransactionMonitor {
+    pub(crate) fn new(topic: Str, name_at: (usize, usize)) -> TransactionMonitor {
         let name = |part| format!("io.debezium.connector.common.TransactionMetadata{part}");
         let count = [
             ("data_collection", Kind::String, false),
@@ -59,7 +59,7 @@ impl TransactionMonitor {
 
     /// Numbers the records of one change, which begin at index `from`. BEGIN is inserted before the first change, so a
     /// transaction without captured changes produces no records.
-    pub fn count(&mut self, transaction: &Transaction, records: &mut Vec<Record>, from: usize) {
+    pub(crate) fn count(&mut self, transaction: &Transaction, records: &mut Vec<Record>, from: usize) {
         let is_first = self.total == 0;
         for record in &mut records[from..] {
             if let Some((source, order)) = source_and_transaction(record)
@@ -85,7 +85,7 @@ impl TransactionMonitor {
     }
 
     /// The record for a commit.
-    pub fn end(&mut self, transaction: &Transaction) -> Option<Record> {
+    pub(crate) fn end(&mut self, transaction: &Transaction) -> Option<Record> {
         let total = std::mem::take(&mut self.total);
         let counts = std::mem::take(&mut self.counts).into_iter();
         let counts =

@@ -9,7 +9,7 @@ use crate::postgres::text_parser::{Encoding, TimeUnit};
 
 /// `decimal.handling.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum DecimalMode {
+pub(crate) enum DecimalMode {
     /// Connect's Decimal.
     #[default]
     Precise,
@@ -21,7 +21,7 @@ pub enum DecimalMode {
 
 /// `time.precision.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum TimePrecisionMode {
+pub(crate) enum TimePrecisionMode {
     /// Milliseconds or microseconds, depending on the column's precision.
     #[default]
     Adaptive,
@@ -33,7 +33,7 @@ pub enum TimePrecisionMode {
 
 /// How a database's values are mapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct TypeMapping {
+pub(crate) struct TypeMapping {
     /// For NUMERIC and MONEY columns.
     pub decimals: DecimalMode,
     /// For dates and times.
@@ -49,12 +49,12 @@ pub struct TypeMapping {
 }
 
 /// One of Debezium's semantic types: text or a number with a name.
-pub fn semantic(kind: Kind, name: &str) -> Schema {
+pub(crate) fn semantic(kind: Kind, name: &str) -> Schema {
     Schema::logical(kind, &format!("io.debezium.{name}"))
 }
 
 /// The schema of a geometric type. As in Debezium, all but points are optional, even in a NOT NULL column.
-pub fn geometric(shape: Shape) -> Schema {
+pub(crate) fn geometric(shape: Shape) -> Schema {
     let (number, maybe) = (
         || Schema::new(Kind::Float64),
         |kind| Schema::new(kind).optional(true),
@@ -104,7 +104,7 @@ pub fn geometric(shape: Shape) -> Schema {
 }
 
 impl TypeMapping {
-    pub fn date(&self) -> Schema {
+    pub(crate) fn date(&self) -> Schema {
         match self.times {
             TimePrecisionMode::Connect => Schema::logical(Kind::Int32, logical::DATE),
             _ => semantic(Kind::Int32, "time.Date"),
@@ -112,7 +112,7 @@ impl TypeMapping {
     }
 
     /// For a time of the day with `precision` digits of the second.
-    pub fn time(&self, precision: i32) -> (Schema, TimeUnit) {
+    pub(crate) fn time(&self, precision: i32) -> (Schema, TimeUnit) {
         match self.times {
             TimePrecisionMode::Connect => (Schema::logical(Kind::Int32, logical::TIME), TimeUnit::Millis),
             TimePrecisionMode::Adaptive if (0..=3).contains(&precision) => {
@@ -123,7 +123,7 @@ impl TypeMapping {
     }
 
     /// For a date with a time, and without a zone.
-    pub fn timestamp(&self, precision: i32) -> (Schema, TimeUnit) {
+    pub(crate) fn timestamp(&self, precision: i32) -> (Schema, TimeUnit) {
         match self.times {
             TimePrecisionMode::Connect => {
                 (Schema::logical(Kind::Int64, logical::TIMESTAMP), TimeUnit::Millis)

@@ -9,17 +9,17 @@ use klamm_connect_runtime::transform::is_change;
 use crate::sinks::row::{Row, row_of};
 
 /// The column with the event's position in the log.
-pub const VERSION: &str = "_version";
+pub(crate) const VERSION: &str = "_version";
 
 /// The column that is 1 for a deletion.
-pub const IS_DELETED: &str = "is_deleted";
+pub(crate) const IS_DELETED: &str = "is_deleted";
 
 static VERSION_SCHEMA: LazyLock<Arc<Schema>> = LazyLock::new(|| Schema::new(Kind::Int64).into());
 static FLAG_SCHEMA: LazyLock<Arc<Schema>> = LazyLock::new(|| Schema::new(Kind::Int8).into());
 
 /// What a change event does to the copy.
 #[derive(Debug, PartialEq)]
-pub enum ChangeEvent {
+pub(crate) enum ChangeEvent {
     Insertion(Row),
     Update(Row),
     /// It may have no values but those of its key.
@@ -35,7 +35,7 @@ impl ChangeEvent {
     ///
     /// # Errors
     /// If the event has no version or no row.
-    pub fn from_value(value: &Data) -> Result<Option<ChangeEvent>, ConnectError> {
+    pub(crate) fn from_value(value: &Data) -> Result<Option<ChangeEvent>, ConnectError> {
         let Some(operation) = is_change(value) else {
             return Ok(None);
         };
@@ -73,7 +73,7 @@ impl ChangeEvent {
 }
 
 /// The column for a field. Many tables have an `is_deleted` of their own.
-pub fn column_of(field: &str) -> String {
+pub(crate) fn column_of(field: &str) -> String {
     match field {
         VERSION | IS_DELETED => format!("source_{field}"),
         _ => field.to_owned(),

@@ -18,7 +18,7 @@ use crate::sinks::row::{
 
 /// What a column gets that has no value, is not Nullable, and has no DEFAULT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingValues {
+pub(crate) enum MissingValues {
     Refused,
     /// Its type's zero, if the row has no such field: the source has dropped the column.
     ZeroIfDropped,
@@ -29,7 +29,7 @@ pub enum MissingValues {
 ///
 /// # Errors
 /// Why a column cannot hold its value.
-pub fn write_row(
+pub(crate) fn write_row(
     row: &Row,
     columns: &Columns,
     missing: MissingValues,
@@ -113,7 +113,7 @@ fn is_written(data: &Data, column: &Column) -> bool {
 
 /// Whether a row is a deletion that ExtractNewRecordState has rewritten. It may have no values but those of its key.
 /// ReplaceField often renames the marker, as to `is_deleted`.
-pub fn is_deletion(row: &Row) -> bool {
+pub(crate) fn is_deletion(row: &Row) -> bool {
     row.iter().any(|(name, data)| match &data.value {
         Value::String(text) => {
             name.ends_with("_deleted") && &**text == "true" || name == "__op" && &**text == "d"
@@ -124,12 +124,12 @@ pub fn is_deletion(row: &Row) -> bool {
 }
 
 /// Whether a column can hold a value.
-pub fn holds(column: &Type, schema: Option<&Schema>, value: &Value) -> bool {
+pub(crate) fn holds(column: &Type, schema: Option<&Schema>, value: &Value) -> bool {
     write(column, schema, value, &mut Vec::new()).is_ok()
 }
 
 /// A value in SQL, for a column's DEFAULT; `None` if the column cannot hold it.
-pub fn literal(column: &Type, schema: Option<&Schema>, value: &Value) -> Option<String> {
+pub(crate) fn literal(column: &Type, schema: Option<&Schema>, value: &Value) -> Option<String> {
     let mut json = Vec::new();
     write(column, schema, value, &mut json).ok()?;
     let plain = String::from_utf8_lossy(&json);
@@ -169,7 +169,7 @@ fn quoted(bytes: &[u8]) -> String {
 ///
 /// # Errors
 /// If the rows leave out different ones. A single row never does.
-pub fn inserted<'a>(rows: &[Row], columns: &'a Columns) -> Result<Vec<&'a str>, String> {
+pub(crate) fn inserted<'a>(rows: &[Row], columns: &'a Columns) -> Result<Vec<&'a str>, String> {
     let mut names = Vec::new();
     for (name, column) in columns {
         let Some(column) = column else { continue };
@@ -197,7 +197,7 @@ pub fn inserted<'a>(rows: &[Row], columns: &'a Columns) -> Result<Vec<&'a str>, 
 
 /// The server keeps `n Nested(a, b)` as the arrays `n.a` and `n.b`, and users give such names to the members of
 /// a struct. Returns each with its whole name and its member.
-pub fn flattened<'a>(columns: &'a Columns, name: &str) -> Vec<(&'a String, &'a str, &'a Column)> {
+pub(crate) fn flattened<'a>(columns: &'a Columns, name: &str) -> Vec<(&'a String, &'a str, &'a Column)> {
     let prefix = format!("{name}.");
     let parts = columns.range::<String, _>(&prefix..);
     let parts = parts.map_while(|(whole, column)| Some((whole, whole.strip_prefix(&prefix)?, column)));

@@ -9,19 +9,19 @@ use super::named;
 use super::types::ServerFeatures;
 
 /// Makes a table without replication remember the tokens of this many inserts.
-pub const WINDOW: &str = "non_replicated_deduplication_window = 10000";
+pub(crate) const WINDOW: &str = "non_replicated_deduplication_window = 10000";
 
 /// The UUID of tables in a database whose engine gives them none.
 const NO_UUID: &str = "00000000-0000-0000-0000-000000000000";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TableName {
+pub(crate) struct TableName {
     database: String,
     table: String,
 }
 
 impl TableName {
-    pub fn new(database: &str, table: &str) -> TableName {
+    pub(crate) fn new(database: &str, table: &str) -> TableName {
         TableName {
             database: database.to_owned(),
             table: table.to_owned(),
@@ -29,14 +29,14 @@ impl TableName {
     }
 
     /// The query for its [`TableEntry`]. The pattern selects those of the columns that the server has.
-    pub fn lookup_query(&self) -> String {
+    pub(crate) fn lookup_query(&self) -> String {
         let columns =
             "COLUMNS('^(database|name|uuid|engine.*|dependencies_.*|target_.*|create_table_query)$')";
         self.select(columns, "JSONEachRow")
     }
 
     /// The query for the seconds since its definition last changed.
-    pub fn definition_age_query(&self) -> String {
+    pub(crate) fn definition_age_query(&self) -> String {
         self.select(
             "dateDiff('second', metadata_modification_time, now())",
             "TabSeparated",
@@ -44,7 +44,7 @@ impl TableName {
     }
 
     /// The query for the columns by which the table replaces rows. It finds none for other engines.
-    pub fn replacing_key_query(&self) -> String {
+    pub(crate) fn replacing_key_query(&self) -> String {
         let (database, table) = (escaped(&self.database), escaped(&self.table));
         format!(
             "SELECT name FROM system.columns WHERE database = '{database}' AND table = '{table}' AND is_in_sorting_key \
@@ -78,7 +78,7 @@ impl fmt::Display for TableName {
 /// A row of `system.tables`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct TableEntry {
+pub(crate) struct TableEntry {
     database: String,
     name: String,
     uuid: String,
@@ -95,7 +95,7 @@ pub struct TableEntry {
 
 impl TableEntry {
     /// Reads the response to [`TableName::lookup_query`].
-    pub fn parse(name: &TableName, response: &str) -> Result<TableEntry, ConnectError> {
+    pub(crate) fn parse(name: &TableName, response: &str) -> Result<TableEntry, ConnectError> {
         serde_json::from_str(response).map_err(|_| {
             ConnectError::Unavailable(format!(
                 "exactlyOnce has to check {name}, which system.tables does not show: GRANT SHOW TABLES ON {name}"
@@ -107,7 +107,7 @@ impl TableEntry {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if this table would store the rows again.
-    pub fn check(&self, server: ServerFeatures) -> Result<Vec<TableName>, ConnectError> {
+    pub(crate) fn check(&self, server: ServerFeatures) -> Result<Vec<TableName>, ConnectError> {
         let views = self.dependencies_database.iter().zip(&self.dependencies_table);
         let views = views.map(|(database, table)| TableName::new(database, table));
         match self.engine.as_str() {

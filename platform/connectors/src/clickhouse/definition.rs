@@ -19,7 +19,7 @@ const PRECISION: usize = 38;
 
 /// How a new table treats its rows.
 #[derive(Clone, Copy)]
-pub enum TableKind<'a> {
+pub(crate) enum TableKind<'a> {
     /// It keeps every record of an application.
     Records,
     /// It keeps every captured row.
@@ -29,7 +29,7 @@ pub enum TableKind<'a> {
 }
 
 /// The statement that creates a table for these rows.
-pub fn creation(server: ServerFeatures, table: &str, rows: &[Row], kind: TableKind) -> String {
+pub(crate) fn creation(server: ServerFeatures, table: &str, rows: &[Row], kind: TableKind) -> String {
     let column = |(name, data): (&str, &Data)| {
         let has_value = |row: &Row| {
             row.iter()
@@ -64,7 +64,7 @@ pub fn creation(server: ServerFeatures, table: &str, rows: &[Row], kind: TableKi
     format!("CREATE TABLE {} ({columns}) ENGINE = {engine}", named(table))
 }
 
-pub fn listed(columns: &[String]) -> String {
+pub(crate) fn listed(columns: &[String]) -> String {
     Vec::from_iter(columns.iter().map(|name| named(name))).join(", ")
 }
 
@@ -95,7 +95,11 @@ fn optional_column(server: ServerFeatures, data: &Data) -> String {
 }
 
 /// The clause that adds each missing column, by the column's name.
-pub fn additions<'a>(server: ServerFeatures, columns: &Columns, rows: &'a [Row]) -> Vec<(&'a str, String)> {
+pub(crate) fn additions<'a>(
+    server: ServerFeatures,
+    columns: &Columns,
+    rows: &'a [Row],
+) -> Vec<(&'a str, String)> {
     let mut missing = samples(rows);
     // The type of a value without a schema is known only from the value.
     missing.retain(|(name, data)| {
@@ -110,7 +114,7 @@ pub fn additions<'a>(server: ServerFeatures, columns: &Columns, rows: &'a [Row])
     missing.into_iter().map(clause).collect()
 }
 
-pub fn has_column(columns: &Columns, name: &str) -> bool {
+pub(crate) fn has_column(columns: &Columns, name: &str) -> bool {
     columns.contains_key(name) || !flattened(columns, name).is_empty()
 }
 
@@ -124,7 +128,7 @@ struct Widening {
 
 /// The new type for each column that refuses a value of these rows; `None` if no type holds its old values too.
 /// With `refuses_null`, a null counts as such a value.
-pub fn widenings<'a>(
+pub(crate) fn widenings<'a>(
     columns: &Columns,
     rows: impl Iterator<Item = (&'a Row, bool)>,
 ) -> BTreeMap<&'a str, Option<String>> {
@@ -215,7 +219,7 @@ fn nullable(written: &str) -> String {
 }
 
 /// Whether a column would take a text for a number or a boolean, and so change it.
-pub fn misreads(kind: &Type, data: &Data) -> bool {
+pub(crate) fn misreads(kind: &Type, data: &Data) -> bool {
     match kind {
         Type::Nullable(kind) => misreads(kind, data),
         Type::Int { .. } | Type::Decimal { .. } | Type::Float { .. } => is_misread_as_number(data),
@@ -225,7 +229,7 @@ pub fn misreads(kind: &Type, data: &Data) -> bool {
 }
 
 /// Whether a column takes a value, but keeps fewer of its digits.
-pub fn rounds(kind: &Type, data: &Data) -> bool {
+pub(crate) fn rounds(kind: &Type, data: &Data) -> bool {
     match kind {
         Type::Nullable(kind) => rounds(kind, data),
         Type::Float { is_double } => rounds_as_float(*is_double, data),

@@ -61,7 +61,7 @@ fn code(response: &str) -> Option<u32> {
 
 /// An error response of the server, or of a proxy before it.
 #[derive(Debug)]
-pub struct ServerError {
+pub(crate) struct ServerError {
     status: u16,
     code: Option<u32>,
     message: String,
@@ -69,7 +69,7 @@ pub struct ServerError {
 
 impl ServerError {
     /// The error in a response. Once the server has sent its status, it can only append an error to the body.
-    pub fn from_response(status: u16, response: &str) -> Option<ServerError> {
+    pub(crate) fn from_response(status: u16, response: &str) -> Option<ServerError> {
         let is_error = |line: &&str| {
             let line = line.trim_start_matches(['{', ' ', '\t']);
             (line.starts_with("Code: ") || line.starts_with("\"exception\"")) && line.contains("Exception")
@@ -85,7 +85,7 @@ impl ServerError {
         })
     }
 
-    pub fn is_unknown_table(&self) -> bool {
+    pub(crate) fn is_unknown_table(&self) -> bool {
         self.code == Some(UNKNOWN_TABLE)
     }
 
@@ -95,12 +95,12 @@ impl ServerError {
     }
 
     /// Whether the insert exceeds `max_partitions_per_insert_block`. A table that is behind with its merges gives the same code.
-    pub fn has_too_many_partitions(&self) -> bool {
+    pub(crate) fn has_too_many_partitions(&self) -> bool {
         self.code == Some(TOO_MANY_PARTS) && self.message.contains("Too many partitions")
     }
 
     /// How the failed insert may be retried.
-    pub fn retry_hint(&self) -> RetryHint {
+    pub(crate) fn retry_hint(&self) -> RetryHint {
         match self.code {
             // A smaller insert may succeed, but some of the table's partitions may have their rows already.
             Some(MEMORY_LIMIT_EXCEEDED | TIMEOUT_EXCEEDED) => RetryHint::MaybeTooLarge,
@@ -112,7 +112,7 @@ impl ServerError {
     }
 
     /// Classifies the error of an insert.
-    pub fn for_insert(&self) -> ConnectError {
+    pub(crate) fn for_insert(&self) -> ConnectError {
         let reason = format!(
             "ClickHouse says: {} (status {})",
             shortened(&self.message),
@@ -133,7 +133,7 @@ impl ServerError {
 
     /// Classifies the error of a statement that carries no records. No record can be at fault, so an error
     /// that would blame one stops the task.
-    pub fn for_query(&self) -> ConnectError {
+    pub(crate) fn for_query(&self) -> ConnectError {
         match self.for_insert() {
             ConnectError::Record(reason) => ConnectError::Refused(reason),
             error => error,

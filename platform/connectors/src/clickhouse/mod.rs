@@ -87,7 +87,7 @@ const BUFFER: BatchPolicy = BatchPolicy {
 };
 
 /// A sink task that inserts rows into ClickHouse.
-pub struct ClickHouse {
+pub(crate) struct ClickHouse {
     client: Client,
     server: ServerFeatures,
     /// The database of the present table.

@@ -12,7 +12,7 @@ use super::types::{Column, Columns};
 use crate::sinks::row::{Row, row_of};
 
 #[derive(Default)]
-pub struct TableRows {
+pub(crate) struct TableRows {
     pub rows: Vec<Row>,
     /// The indexes of the rows of delete events.
     deletions: BTreeSet<usize>,
@@ -28,7 +28,7 @@ pub struct TableRows {
 
 impl TableRows {
     /// With `reads_events`, a change event gives the row that it contains.
-    pub fn from_records(records: &[Record], reads_events: bool) -> Result<TableRows, ConnectError> {
+    pub(crate) fn from_records(records: &[Record], reads_events: bool) -> Result<TableRows, ConnectError> {
         let mut found = TableRows::default();
         // A tombstone has no row.
         for record in records.iter().filter(|record| !record.value.value.is_null()) {
@@ -75,7 +75,7 @@ impl TableRows {
     ///
     /// # Errors
     /// If the key is no part of the rows.
-    pub fn key_columns(&self, key: &Data) -> Result<Vec<String>, ConnectError> {
+    pub(crate) fn key_columns(&self, key: &Data) -> Result<Vec<String>, ConnectError> {
         if key.value.is_null() {
             return Ok(Vec::new());
         }
@@ -97,7 +97,7 @@ impl TableRows {
     }
 
     /// The columns that need a value, and that some row has no field for.
-    pub fn lacking<'a>(&self, columns: &'a Columns) -> BTreeSet<&'a str> {
+    pub(crate) fn lacking<'a>(&self, columns: &'a Columns) -> BTreeSet<&'a str> {
         let is_alike = |one: &Row, next: &Row| {
             one.iter()
                 .map(|(name, _)| name)
@@ -121,7 +121,7 @@ impl TableRows {
     }
 
     /// Each row, and whether it is a deletion. Such a row may have no values but those of its key.
-    pub fn with_deletions(&self) -> impl Iterator<Item = (&Row, bool)> {
+    pub(crate) fn with_deletions(&self) -> impl Iterator<Item = (&Row, bool)> {
         let rows = self.rows.iter().enumerate();
         rows.map(|(at, row)| (row, self.deletions.contains(&at) || column::is_deletion(row)))
     }
@@ -130,7 +130,7 @@ impl TableRows {
     ///
     /// # Errors
     /// Why a column cannot hold its value.
-    pub fn to_json_lines(&self, columns: &Columns, missing: MissingValues) -> Result<Vec<u8>, String> {
+    pub(crate) fn to_json_lines(&self, columns: &Columns, missing: MissingValues) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         for (at, row) in self.rows.iter().enumerate() {
             let missing = if self.deletions.contains(&at) {

@@ -3,7 +3,7 @@
 use klamm_connect_runtime::names::NameRule;
 use klamm_connect_runtime::settings::{Setting, Type};
 
-pub const SETTINGS: &[Setting] = &[
+pub(crate) const SETTINGS: &[Setting] = &[
     Setting::required("hostname", Type::Text, "Where ClickHouse is."),
     Setting::new("port", Type::Number, "8123", "The port of its HTTP interface.").at_least(1),
     Setting::new(
@@ -87,7 +87,7 @@ pub const SETTINGS: &[Setting] = &[
     ),
 ];
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "retryCount auto.evolve.ddl.refresh.retries",
         "a request is retried for as long as errors.retry.timeout allows",

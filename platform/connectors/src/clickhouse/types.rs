@@ -10,11 +10,11 @@ use klamm_protocol::CollectMap;
 const DEPTH_MAX: usize = 32;
 
 /// The columns of a table by name; `None` for those that the server computes.
-pub type Columns = BTreeMap<String, Option<Column>>;
+pub(crate) type Columns = BTreeMap<String, Option<Column>>;
 
 /// A column that takes values.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     pub kind: Type,
     /// Its type as the server writes it.
     pub written: String,
@@ -23,14 +23,14 @@ pub struct Column {
 
 impl Column {
     /// Whether a row must have a value for it, because the server would otherwise store a zero.
-    pub fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         !self.has_default && !self.kind.may_be_empty()
     }
 }
 
 impl Type {
     /// Whether the type has an empty value: null, or no elements.
-    pub fn may_be_empty(&self) -> bool {
+    pub(crate) fn may_be_empty(&self) -> bool {
         matches!(
             self,
             Type::Nullable(_) | Type::Array(_) | Type::Map(..) | Type::Json | Type::Variant { .. }
@@ -40,7 +40,7 @@ impl Type {
 
 /// A type, without the parts that only affect storage. Ranges are days since 1970.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Type {
+pub(crate) enum Type {
     Nullable(Box<Type>),
     Int {
         bytes: usize,
@@ -79,7 +79,7 @@ pub enum Type {
 
 /// The features of a server's types, which depend on its version.
 #[derive(Clone, Copy, Debug)]
-pub struct ServerFeatures {
+pub(crate) struct ServerFeatures {
     version: (u32, u32),
     /// Whether `Date32` and `DateTime64` hold the years 0 to 9999.
     pub has_all_years: bool,
@@ -87,7 +87,7 @@ pub struct ServerFeatures {
 
 impl ServerFeatures {
     /// Reads the response to `SELECT version()`.
-    pub fn from_version(version: &str) -> ServerFeatures {
+    pub(crate) fn from_version(version: &str) -> ServerFeatures {
         let mut parts = version.trim().split('.').map(|part| part.parse().ok());
         let version = parts.next().flatten().zip(parts.next().flatten());
         ServerFeatures {
@@ -96,32 +96,32 @@ impl ServerFeatures {
         }
     }
 
-    pub fn may_have_all_years(self) -> bool {
+    pub(crate) fn may_have_all_years(self) -> bool {
         self.version >= (26, 0)
     }
 
     /// Whether a column that a row in JSON leaves out gets its DEFAULT. Older servers give it zero.
-    pub fn fills_defaults(self) -> bool {
+    pub(crate) fn fills_defaults(self) -> bool {
         self.version >= (20, 0)
     }
 
     /// Whether materialized views can deduplicate by the token of the insert. Older servers may take the blocks of two views
     /// for the same.
-    pub fn deduplicates_in_views(self) -> bool {
+    pub(crate) fn deduplicates_in_views(self) -> bool {
         self.version >= (24, 8)
     }
 
     /// Whether a `ReplacingMergeTree` takes a column that marks deleted rows.
-    pub fn removes_deleted_rows(self) -> bool {
+    pub(crate) fn removes_deleted_rows(self) -> bool {
         self.version >= (23, 2)
     }
 
-    pub fn parse_type(self, written: &str) -> Type {
+    pub(crate) fn parse_type(self, written: &str) -> Type {
         self.read(written, 0)
     }
 
     /// Reads the response to DESCRIBE TABLE.
-    pub fn columns(self, described: &str) -> Columns {
+    pub(crate) fn columns(self, described: &str) -> Columns {
         let column = |line: &str| {
             let mut parts = line.split('\t').map(unescaped);
             let (name, written) = (parts.next()?, parts.next()?);
@@ -207,7 +207,7 @@ impl ServerFeatures {
     }
 
     /// The type of a column for a value and others like it.
-    pub fn type_of(self, data: &Data) -> String {
+    pub(crate) fn type_of(self, data: &Data) -> String {
         match (&data.schema, &data.value) {
             (Some(schema), _) => self.schema_type(schema),
             (None, Value::Int(_)) => "Nullable(Int64)".to_owned(),
@@ -217,7 +217,7 @@ impl ServerFeatures {
     }
 
     /// The same for a column that some rows have no value for.
-    pub fn nullable_type_of(self, data: &Data) -> String {
+    pub(crate) fn nullable_type_of(self, data: &Data) -> String {
         match &data.schema {
             Some(schema) => self.schema_type(&Schema::clone(schema).optional(true)),
             None => self.type_of(data),
@@ -265,7 +265,7 @@ impl ServerFeatures {
 }
 
 /// Undoes the escapes of TabSeparated, and of quoted names.
-pub fn unescaped(text: &str) -> String {
+pub(crate) fn unescaped(text: &str) -> String {
     let (mut letters, mut plain) = (text.chars(), String::new());
     while let Some(letter) = letters.next() {
         plain.push(match (letter == '\\').then(|| letters.next()).flatten() {

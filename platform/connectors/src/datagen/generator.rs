@@ -14,7 +14,7 @@ use super::pattern::{PARSING_US_MAX, parsing_us};
 use super::rules::{ARGUMENTS, SIZE_MAX, ValueRule, patterns};
 
 /// Generates records for one schema.
-pub struct Generator {
+pub(crate) struct Generator {
     avro: avro::Schema,
     /// Turns them into values of Connect, as `AvroConverter` would.
     codec: Codec,
@@ -31,7 +31,7 @@ impl Generator {
     ///
     /// # Errors
     /// Why the text is no schema of a record, or which of its arguments is invalid.
-    pub fn new(text: &str, count: i64) -> Result<Generator, String> {
+    pub(crate) fn new(text: &str, count: i64) -> Result<Generator, String> {
         let avro =
             avro::parse(text.trim_start_matches('\u{feff}'), &[], true).map_err(|error| error.to_string())?;
         let name = avro.record_name().ok_or("a record is wanted")?;
@@ -83,13 +83,13 @@ impl Generator {
     }
 
     /// The arguments that mean nothing where they stand.
-    pub fn ignored(&self) -> &[String] {
+    pub(crate) fn ignored(&self) -> &[String] {
         &self.ignored
     }
 
     /// # Errors
     /// If the record has no such field.
-    pub fn check_key(&self, key: Option<&str>) -> Result<(), String> {
+    pub(crate) fn check_key(&self, key: Option<&str>) -> Result<(), String> {
         match key.filter(|key| self.schema.position(key).is_none()) {
             Some(key) => Err(format!("the schema has no field {key}")),
             None => Ok(()),
@@ -100,7 +100,7 @@ impl Generator {
     ///
     /// # Errors
     /// If it is too large, or a type has no values.
-    pub fn make(&mut self, rng: &mut StdRng) -> Result<(Data, usize), String> {
+    pub(crate) fn make(&mut self, rng: &mut StdRng) -> Result<(Data, usize), String> {
         let mut builder = RecordBuilder {
             avro: &self.avro,
             rules: &self.rules,

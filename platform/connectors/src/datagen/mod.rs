@@ -39,7 +39,7 @@ const POLL_BYTES: usize = 1 << 20;
 const POLL_RECORDS: usize = 1000;
 
 /// A task that generates random records.
-pub struct Datagen {
+pub(crate) struct Datagen {
     settings: Settings,
     generator: Generator,
     /// The field of the key.

@@ -10,7 +10,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 const BYTES_MAX: usize = 4 << 10;
 
 /// The time for parsing all patterns of a schema, by the estimate of [`parsing_us`].
-pub const PARSING_US_MAX: usize = 1_000_000;
+pub(crate) const PARSING_US_MAX: usize = 1_000_000;
 
 /// Without a length, `*` and `+` repeat at most this much more often than they must.
 const FURTHER_MAX: u32 = 8;
@@ -19,7 +19,7 @@ const FURTHER_MAX: u32 = 8;
 const ATTEMPTS: usize = 20;
 
 /// A regular expression, with the number of characters that its text should have.
-pub struct Pattern {
+pub(crate) struct Pattern {
     root: PatternNode,
     shortest: usize,
     length: Option<Range<usize>>,
@@ -43,7 +43,7 @@ enum PatternNode {
 impl Pattern {
     /// # Errors
     /// Why it is no pattern.
-    pub fn new(regex: &str, length: Option<Range<usize>>) -> Result<Pattern, String> {
+    pub(crate) fn new(regex: &str, length: Option<Range<usize>>) -> Result<Pattern, String> {
         if regex.len() > BYTES_MAX {
             return Err(format!("it has more than {BYTES_MAX} bytes"));
         }
@@ -59,7 +59,7 @@ impl Pattern {
     ///
     /// # Errors
     /// If the budget is used up.
-    pub fn text(&self, rng: &mut StdRng, budget: &mut usize) -> Result<String, String> {
+    pub(crate) fn text(&self, rng: &mut StdRng, budget: &mut usize) -> Result<String, String> {
         let mut writer = TextWriter {
             rng,
             budget,
@@ -192,7 +192,7 @@ impl TextWriter<'_> {
 ///
 /// An escape such as `\w` copies a table. To ignore case, the parser visits each character of a class, which may be all
 /// of Unicode; only a pattern with an escape, a negation or a character beyond ASCII can have such a class.
-pub fn parsing_us(text: &str) -> usize {
+pub(crate) fn parsing_us(text: &str) -> usize {
     let is_escape = |pair: &&[u8]| pair[0] == b'\\' && pair[1].is_ascii_alphabetic();
     let escapes = text.as_bytes().windows(2).filter(is_escape).count();
     let mut wide_classes = 0;

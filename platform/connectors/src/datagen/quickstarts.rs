@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use super::rules::ARGUMENTS;
 
 /// The values of the setting `quickstart`.
-pub const NAMES: &[&str] = &[
+pub(crate) const NAMES: &[&str] = &[
     "",
     "campaign_finance",
     "clickstream",
@@ -47,7 +47,7 @@ const STATUSES: [(u16, &str); 6] = [
 ];
 
 /// The text of a schema, and the field that is its key.
-pub fn find(name: &str) -> Option<(String, &'static str)> {
+pub(crate) fn find(name: &str) -> Option<(String, &'static str)> {
     let (schema, key) = match &*name.to_ascii_lowercase() {
         "campaign_finance" => (campaign_finance(), "candidate_id"),
         "clickstream" => (clickstream(), "ip"),

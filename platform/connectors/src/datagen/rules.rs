@@ -11,16 +11,16 @@ use klamm_formats::json::Json;
 use super::pattern::Pattern;
 
 /// The property of a type that has its arguments.
-pub const ARGUMENTS: &str = "arg.properties";
+pub(crate) const ARGUMENTS: &str = "arg.properties";
 
 /// The length of text, bytes, arrays and maps, unless it is given.
-pub const LENGTH: Range<usize> = 8..16;
+pub(crate) const LENGTH: Range<usize> = 8..16;
 
 /// How many values and bytes one record may have.
-pub const SIZE_MAX: usize = 1 << 20;
+pub(crate) const SIZE_MAX: usize = 1 << 20;
 
 /// How the values of a type are made.
-pub enum ValueRule {
+pub(crate) enum ValueRule {
     /// From the type alone: null, enums, unions, records, `fixed`.
     Any,
     OneOf(Vec<Datum>),
@@ -41,10 +41,10 @@ pub enum ValueRule {
 }
 
 /// Prefix and suffix.
-pub type Affixes = [String; 2];
+pub(crate) type Affixes = [String; 2];
 
 /// An iteration: value `n` is `start + (initial - start + n * step) % (restart - start)`.
-pub struct Iteration<T> {
+pub(crate) struct Iteration<T> {
     pub start: T,
     pub initial: T,
     pub step: T,
@@ -198,7 +198,7 @@ impl ValueRule {
     ///
     /// # Errors
     /// Names the argument that is invalid.
-    pub fn for_type(schema: &Schema, id: NodeId) -> Result<(ValueRule, Vec<String>), String> {
+    pub(crate) fn for_type(schema: &Schema, id: NodeId) -> Result<(ValueRule, Vec<String>), String> {
         let (node, ignored) = (schema.node(id), std::cell::RefCell::default());
         let members = match property(node, ARGUMENTS) {
             Some(json) => json
@@ -316,7 +316,7 @@ impl ValueRule {
 }
 
 /// The regular expressions in the arguments of a type.
-pub fn patterns(node: &Node) -> impl Iterator<Item = &str> {
+pub(crate) fn patterns(node: &Node) -> impl Iterator<Item = &str> {
     let own = property(node, ARGUMENTS);
     let keys = own.and_then(|own| own.get("keys"));
     own.into_iter()

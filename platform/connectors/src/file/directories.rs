@@ -15,17 +15,17 @@ const VARIABLE: &str = "CONNECT_FILE_DIRECTORIES";
 
 /// The directories that the worker's operator allows, without links in their paths. There is at least one.
 #[derive(Clone, Debug)]
-pub struct AllowedDirectories(Vec<PathBuf>);
+pub(crate) struct AllowedDirectories(Vec<PathBuf>);
 
 impl AllowedDirectories {
     /// # Errors
     /// [`ConnectError::Config`] if the worker allows none that exists.
-    pub fn of_worker() -> Result<AllowedDirectories, ConnectError> {
+    pub(crate) fn of_worker() -> Result<AllowedDirectories, ConnectError> {
         AllowedDirectories::from_list(&std::env::var(VARIABLE).unwrap_or_default())
     }
 
     /// Whether the worker's operator has named any.
-    pub fn are_named() -> bool {
+    pub(crate) fn are_named() -> bool {
         std::env::var(VARIABLE)
             .is_ok_and(|list| klamm_connect_runtime::settings::items(&list).next().is_some())
     }
@@ -50,7 +50,7 @@ impl AllowedDirectories {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if it is not allowed, and those of the file system.
-    pub fn read(&self, name: &str) -> Result<Option<File>, ConnectError> {
+    pub(crate) fn read(&self, name: &str) -> Result<Option<File>, ConnectError> {
         self.open(name, OFlags::RDONLY)
     }
 
@@ -58,7 +58,7 @@ impl AllowedDirectories {
     ///
     /// # Errors
     /// As [`AllowedDirectories::read`].
-    pub fn append(&self, name: &str) -> Result<File, ConnectError> {
+    pub(crate) fn append(&self, name: &str) -> Result<File, ConnectError> {
         let file = self.open(name, OFlags::RDWR | OFlags::APPEND | OFlags::CREATE)?;
         file.ok_or_else(|| ConnectError::Config(format!("the directory of {name} does not exist")))
     }

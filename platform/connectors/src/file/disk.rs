@@ -5,7 +5,7 @@ use std::io;
 use klamm_connect_runtime::ConnectError;
 
 /// Runs work with a file away from the threads that serve connections.
-pub async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ConnectError> + Send + 'static,
 ) -> Result<T, ConnectError> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -14,7 +14,7 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Classifies an I/O error. A full or failing disk may recover, so it is retriable; wrong permissions and paths are
 /// not.
-pub fn failed(name: &str, error: impl Into<io::Error>) -> ConnectError {
+pub(crate) fn failed(name: &str, error: impl Into<io::Error>) -> ConnectError {
     use io::ErrorKind::{
         InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound, PermissionDenied,
     };

@@ -7,7 +7,7 @@ mod disk;
 mod sink;
 mod source;
 
-pub use self::directories::AllowedDirectories;
-pub use self::disk::{blocking, failed};
-pub use self::sink::FileSink;
-pub use self::source::FileSource;
+pub(crate) use self::directories::AllowedDirectories;
+pub(crate) use self::disk::{blocking, failed};
+pub(crate) use self::sink::FileSink;
+pub(crate) use self::source::FileSource;

@@ -16,7 +16,7 @@ use super::directories::AllowedDirectories;
 use super::disk::{blocking, failed};
 
 /// A sink task that appends lines to a file.
-pub struct FileSink {
+pub(crate) struct FileSink {
     name: String,
     file: Arc<File>,
 }

@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const READ_BYTES: usize = 256 << 10;
 
 /// A source task that reads lines from a file.
-pub struct FileSource {
+pub(crate) struct FileSource {
     settings: Settings,
     tail: Option<TailedFile>,
     /// The offset of the next line, in bytes.

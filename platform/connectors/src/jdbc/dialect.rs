@@ -8,13 +8,13 @@ use klamm_formats::postgres_time::instant_text;
 use crate::{mysql, postgres};
 
 /// The values of `dialect.name`.
-pub const DIALECT_NAMES: &[&str] = &["", POSTGRES, MYSQL];
+pub(crate) const DIALECT_NAMES: &[&str] = &["", POSTGRES, MYSQL];
 const POSTGRES: &str = "PostgreSqlDatabaseDialect";
 const MYSQL: &str = "MySqlDatabaseDialect";
 
 /// A kind of database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Dialect {
+pub(crate) enum Dialect {
     #[default]
     Postgres,
     /// MySQL and MariaDB.
@@ -22,20 +22,20 @@ pub enum Dialect {
 }
 
 /// Quotes a name as PostgreSQL does; any text is valid then.
-pub fn quoted(name: &str) -> String {
+pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 impl Dialect {
     /// The dialect of a URL. PostgreSQL's [`Address`] refuses those of other databases.
-    pub fn for_url(url: &str) -> Dialect {
+    pub(crate) fn for_url(url: &str) -> Dialect {
         match mysql::Address::is_for(url) {
             true => Dialect::MySql,
             false => Dialect::Postgres,
         }
     }
 
-    pub fn quoted(self, name: &str) -> String {
+    pub(crate) fn quoted(self, name: &str) -> String {
         match self {
             Dialect::Postgres => quoted(name),
             Dialect::MySql => mysql::quoted(name),
@@ -43,7 +43,7 @@ impl Dialect {
     }
 
     /// A time in UTC, to compare a column with.
-    pub fn instant(self, us: i64) -> String {
+    pub(crate) fn instant(self, us: i64) -> String {
         let text = instant_text(us);
         match self {
             Dialect::Postgres => format!("'{text}'"),
@@ -54,7 +54,7 @@ impl Dialect {
 
 /// The address of a database, and the login.
 #[derive(Debug)]
-pub enum Address {
+pub(crate) enum Address {
     /// `jdbc:postgresql:`.
     Postgres(postgres::Address),
     /// `jdbc:mysql:` and `jdbc:mariadb:`.
@@ -66,7 +66,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn parse(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+    pub(crate) fn parse(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
         match Dialect::for_url(url) {
             Dialect::Postgres => postgres::Address::of_stored_url(url, user, password).map(Address::Postgres),
             Dialect::MySql => mysql::Address::from_url(url, user, password).map(Address::MySql),
@@ -74,7 +74,7 @@ impl Address {
     }
 
     /// `HOST:PORT/DATABASE`, for messages.
-    pub fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         match self {
             Address::Postgres(address) => address.location(),
             Address::MySql(address) => address.location(),
@@ -83,13 +83,13 @@ impl Address {
 }
 
 /// The URL of new settings, unless it has a placeholder, which is read when the task starts.
-pub fn configured_url(raw_config: &RawConfig) -> Option<&str> {
+pub(crate) fn configured_url(raw_config: &RawConfig) -> Option<&str> {
     let url = raw_config.get("connection.url").map(|url| url.trim());
     url.filter(|url| !url.is_empty() && !url.contains("${"))
 }
 
 /// Refuses a URL that is not supported, and a `dialect.name` for another database.
-pub fn review_url(raw_config: &RawConfig) -> Option<ConfigFinding> {
+pub(crate) fn review_url(raw_config: &RawConfig) -> Option<ConfigFinding> {
     let url = configured_url(raw_config)?;
     let (error, other) = match Dialect::for_url(url) {
         Dialect::Postgres => (postgres::Address::from_url(url, "", "").err(), MYSQL),

@@ -60,7 +60,7 @@ const TLS_SWITCHES: [&str; 5] = [
 
 /// The address of a server, and the login.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
+pub(crate) struct Address {
     /// Hosts and ports, in the order in which they are tried.
     pub hosts: Vec<(String, u16)>,
     /// The database of tables whose name has none; may be empty.
@@ -98,7 +98,7 @@ pub struct Address {
 
 /// `sslMode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encryption {
+pub(crate) enum Encryption {
     /// No TLS.
     Disabled,
     /// TLS if the server has it.
@@ -113,7 +113,7 @@ pub enum Encryption {
 
 /// `zeroDateTimeBehavior`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ZeroDates {
+pub(crate) enum ZeroDates {
     /// An error.
     Refused,
     /// Null.
@@ -154,7 +154,7 @@ impl std::fmt::Debug for Address {
 
 impl Address {
     /// Whether a URL is for MySQL or MariaDB.
-    pub fn is_for(url: &str) -> bool {
+    pub(crate) fn is_for(url: &str) -> bool {
         scheme(url).is_some()
     }
 
@@ -163,7 +163,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for invalid values, and for unsupported parameters.
-    pub fn from_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+    pub(crate) fn from_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
         let invalid = |problem: String| ConnectError::Config(format!("connection.url: {problem}"));
         let (is_mariadb, rest) = scheme(url).unwrap_or_default();
         // MariaDB's driver has names for what Connector/J does with several hosts: it tries them in order.
@@ -213,7 +213,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for invalid values, and for unsupported parameters.
-    pub fn from_settings(raw_config: &RawConfig) -> Result<Address, ConnectError> {
+    pub(crate) fn from_settings(raw_config: &RawConfig) -> Result<Address, ConnectError> {
         let text = |name: &str| raw_config.get(name).map_or("", |value| value.trim());
         let port = Some(text("database.port"))
             .filter(|port| !port.is_empty())
@@ -249,7 +249,7 @@ impl Address {
     }
 
     /// Whether a driver's parameter is supported, without effect, or refused.
-    pub fn knows(parameter: &str) -> bool {
+    pub(crate) fn knows(parameter: &str) -> bool {
         let unknown = Address::default().read_parameters(vec![(parameter, String::new())], false);
         unknown.unwrap_or_default().is_empty()
     }
@@ -351,12 +351,12 @@ impl Address {
     }
 
     /// `HOST:PORT` of each host, in order.
-    pub fn host_ports(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn host_ports(&self) -> impl Iterator<Item = String> {
         self.hosts.iter().map(|(host, port)| host_port_text(host, port))
     }
 
     /// `HOST:PORT/DATABASE`, for messages.
-    pub fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         let location = format!(
             "{}/{}",
             self.host_ports().next().unwrap_or_default(),

@@ -29,7 +29,7 @@ const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, 
     sql_select_limit = 18446744073709551615, net_write_timeout = 3600";
 
 /// A connection. It is useless after any error except [`MySqlError::Server`].
-pub struct Connection {
+pub(crate) struct Connection {
     wire: PacketStream,
     server: ServerInfo,
     /// The number of columns, while rows of a result are unread.
@@ -49,7 +49,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn open(address: &Address) -> Result<Connection, MySqlError> {
+    pub(crate) async fn open(address: &Address) -> Result<Connection, MySqlError> {
         let mut failure = MySqlError::Unsupported("the address has no host".to_owned());
         for location in address.host_ports() {
             let time_limit = address.login_timeout;
@@ -106,18 +106,18 @@ impl Connection {
     }
 
     /// Ends the session. The server logs a connection that is only dropped as aborted.
-    pub async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         // A broken connection is closed already.
         let _ = self.command(COM_QUIT, &[]).await;
     }
 
     /// Which server it is.
-    pub fn server(&self) -> &ServerInfo {
+    pub(crate) fn server(&self) -> &ServerInfo {
         &self.server
     }
 
     /// Whether the [local zone](super::zone) differs from UTC.
-    pub fn has_local_zone(&self) -> bool {
+    pub(crate) fn has_local_zone(&self) -> bool {
         self.zone.has_local_zone()
     }
 
@@ -125,7 +125,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn use_local_zone(&mut self) -> Result<(), MySqlError> {
+    pub(crate) async fn use_local_zone(&mut self) -> Result<(), MySqlError> {
         self.switch_zone(true).await
     }
 
@@ -133,7 +133,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn use_utc(&mut self) -> Result<(), MySqlError> {
+    pub(crate) async fn use_utc(&mut self) -> Result<(), MySqlError> {
         self.switch_zone(false).await
     }
 
@@ -147,13 +147,18 @@ impl Connection {
 
     /// A query for the local zone that has the `columns` of a view or derived table, with each TIMESTAMP as a DATETIME in
     /// UTC. `None` if there is no TIMESTAMP. The session's `sql_mode` has to allow zero dates.
-    pub fn query_with_utc_times(&self, from: &str, columns: &[Column], condition: &str) -> Option<String> {
+    pub(crate) fn query_with_utc_times(
+        &self,
+        from: &str,
+        columns: &[Column],
+        condition: &str,
+    ) -> Option<String> {
         self.zone
             .query_with_utc_times(self.server.flavor, from, columns, condition)
     }
 
     /// Changes how long the server may stay silent while a response is due, and returns the former limit.
-    pub fn set_response_timeout(&mut self, limit: Option<Duration>) -> Option<Duration> {
+    pub(crate) fn set_response_timeout(&mut self, limit: Option<Duration>) -> Option<Duration> {
         std::mem::replace(&mut self.wire.response_timeout, limit)
     }
 
@@ -161,7 +166,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn run(&mut self, sql: &str) -> Result<OkPacket, MySqlError> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<OkPacket, MySqlError> {
         self.start(sql).await?;
         while self.next().await?.is_some() {}
         Ok(self.outcome)
@@ -171,7 +176,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, MySqlError> {
+    pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, MySqlError> {
         self.start(sql).await?;
         let mut rows = Vec::new();
         while let Some(row) = self.next().await? {
@@ -184,7 +189,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn start(&mut self, sql: &str) -> Result<Arc<[Column]>, MySqlError> {
+    pub(crate) async fn start(&mut self, sql: &str) -> Result<Arc<[Column]>, MySqlError> {
         self.command(COM_QUERY, sql.as_bytes()).await?;
         let mut first = self.wire.packet().await.map_err(|error| error.to(sql))?;
         if first.first() == Some(&0) {
@@ -209,7 +214,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn next(&mut self) -> Result<Option<Row>, MySqlError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Row>, MySqlError> {
         let Some(columns) = self.unread else {
             return Ok(None);
         };
@@ -228,7 +233,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`].
-    pub async fn command(&mut self, command: u8, arguments: &[u8]) -> Result<(), MySqlError> {
+    pub(crate) async fn command(&mut self, command: u8, arguments: &[u8]) -> Result<(), MySqlError> {
         while self.next().await?.is_some() {}
         self.wire.sequence = 0;
         self.wire.send(Buf::chain(&[command][..], arguments)).await
@@ -238,7 +243,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`MySqlError`]; [`MySqlError::Server`] for an error packet.
-    pub async fn frame(&mut self) -> Result<(Bytes, bool), MySqlError> {
+    pub(crate) async fn frame(&mut self) -> Result<(Bytes, bool), MySqlError> {
         self.wire.frame().await
     }
 }

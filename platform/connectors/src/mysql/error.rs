@@ -8,7 +8,7 @@ use thiserror::Error;
 
 /// An error message of the server.
 #[derive(Clone, Debug, Default)]
-pub struct ServerError {
+pub(crate) struct ServerError {
     /// The error's number, such as 1062.
     pub code: u16,
     /// SQLSTATE, five letters and digits.
@@ -34,7 +34,7 @@ impl fmt::Display for ServerError {
 
 /// Why an operation failed.
 #[derive(Clone, Debug, Error)]
-pub enum MySqlError {
+pub(crate) enum MySqlError {
     /// The server cannot be reached.
     #[error("the database at {location} cannot be reached: {reason}")]
     Unreachable {
@@ -83,7 +83,7 @@ impl MySqlError {
     }
 
     /// The error's number, if the server sent it.
-    pub fn code(&self) -> Option<u16> {
+    pub(crate) fn code(&self) -> Option<u16> {
         match self {
             MySqlError::Server(server_error) => Some(server_error.code),
             _ => None,
@@ -92,7 +92,7 @@ impl MySqlError {
 
     /// Whether it is known to pass: the server is starting, stopping, overloaded or read-only, or another transaction
     /// was in the way.
-    pub fn is_passing(&self) -> bool {
+    pub(crate) fn is_passing(&self) -> bool {
         let server_error = match self {
             MySqlError::Unreachable { .. } | MySqlError::Lost { .. } => return true,
             MySqlError::Unsupported(_) => return false,
@@ -117,7 +117,7 @@ impl MySqlError {
 
     /// Whether a retry is known not to help: the error concerns a row, a setting or a gap in the binary log.
     /// The worker retries all other errors.
-    pub fn is_permanent(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         let MySqlError::Server(server_error) = self else {
             return matches!(self, MySqlError::Unsupported(_));
         };
@@ -137,7 +137,7 @@ impl MySqlError {
     }
 
     /// Whether the server refused a row for its values, and would take other rows.
-    pub fn is_row_error(&self) -> bool {
+    pub(crate) fn is_row_error(&self) -> bool {
         let MySqlError::Server(server_error) = self else {
             return false;
         };

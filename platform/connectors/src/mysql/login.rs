@@ -37,7 +37,10 @@ const REQUESTED: Can = REQUIRED
     .union(Can::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA);
 
 /// Connects to `HOST:PORT` and logs in.
-pub async fn log_in(address: &Address, location: &str) -> Result<(PacketStream, ServerInfo), MySqlError> {
+pub(crate) async fn log_in(
+    address: &Address,
+    location: &str,
+) -> Result<(PacketStream, ServerInfo), MySqlError> {
     let unreachable = |error: io::Error| MySqlError::Unreachable {
         location: location.to_owned(),
         reason: error.to_string(),

@@ -11,10 +11,10 @@ mod packets;
 mod quoting;
 mod watchdog;
 mod wire;
-pub mod zone;
+pub(crate) mod zone;
 
-pub use self::address::{Address, ZeroDates};
-pub use self::connection::Connection;
-pub use self::error::MySqlError;
-pub use self::packets::{Column, Flavor, Row};
-pub use self::quoting::{bytes_literal, literal, quoted};
+pub(crate) use self::address::{Address, ZeroDates};
+pub(crate) use self::connection::Connection;
+pub(crate) use self::error::MySqlError;
+pub(crate) use self::packets::{Column, Flavor, Row};
+pub(crate) use self::quoting::{bytes_literal, literal, quoted};

@@ -14,7 +14,7 @@ const NULL: u8 = 0xFB;
 
 /// The kind of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flavor {
+pub(crate) enum Flavor {
     /// MySQL, and servers that present themselves as it, such as Percona's and Aurora.
     MySql,
     MariaDb,
@@ -22,7 +22,7 @@ pub enum Flavor {
 
 /// What a server says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerInfo {
+pub(crate) struct ServerInfo {
     pub flavor: Flavor,
     /// Major, minor and patch version.
     pub version: (u16, u16, u16),
@@ -42,7 +42,7 @@ impl fmt::Display for ServerInfo {
 }
 
 /// The first packet of a connection (`Protocol::HandshakeV10`).
-pub struct Handshake {
+pub(crate) struct Handshake {
     pub server: ServerInfo,
     pub capabilities: CapabilityFlags,
     /// The random bytes for the login's proof.
@@ -52,7 +52,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    pub fn read(mut packet: Bytes) -> Option<Handshake> {
+    pub(crate) fn read(mut packet: Bytes) -> Option<Handshake> {
         packet.try_get_u8().ok().filter(|protocol| *protocol == 10)?;
         let text = until_zero(&mut packet);
         let connection_id = packet.try_get_u32_le().ok()?;
@@ -84,7 +84,7 @@ impl Handshake {
 
 /// What a statement did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OkPacket {
+pub(crate) struct OkPacket {
     /// The rows that it inserted or deleted, or that an update found.
     pub affected: u64,
     /// The number of warnings and notes that `SHOW WARNINGS` has.
@@ -105,7 +105,7 @@ impl OkPacket {
 
 /// A column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
+pub(crate) struct Column {
     /// Its name or alias.
     pub name: String,
     /// The database of its table; empty if it is computed.
@@ -146,7 +146,7 @@ impl Column {
 
 /// A row: values in the order of the columns. Text is UTF-8; numbers and times are text too.
 #[derive(Clone, Debug)]
-pub struct Row(Bytes);
+pub(crate) struct Row(Bytes);
 
 impl Row {
     pub(super) fn read(packet: Bytes, columns: usize) -> Option<Row> {
@@ -155,7 +155,7 @@ impl Row {
     }
 
     /// The values in order; `None` is NULL.
-    pub fn values(&self) -> impl Iterator<Item = Option<Bytes>> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = Option<Bytes>> {
         let mut rest = self.0.clone();
         std::iter::from_fn(move || match *rest.first()? {
             NULL => take(&mut rest, 1).map(|_| None),
@@ -164,13 +164,13 @@ impl Row {
     }
 
     /// One value as text; `None` for NULL.
-    pub fn optional(&self, at: usize) -> Option<String> {
+    pub(crate) fn optional(&self, at: usize) -> Option<String> {
         let value = self.values().nth(at)??;
         Some(String::from_utf8_lossy(&value).into_owned())
     }
 
     /// One value as text; empty for NULL.
-    pub fn text(&self, at: usize) -> String {
+    pub(crate) fn text(&self, at: usize) -> String {
         self.optional(at).unwrap_or_default()
     }
 }

@@ -1,13 +1,13 @@
 //! Names, text and bytes in SQL. Pure.
 
 /// Quotes a name. Backticks count under every `sql_mode`.
-pub fn quoted(name: &str) -> String {
+pub(crate) fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
 /// Quotes text for a statement. The meaning of a backslash depends on `sql_mode`, and MariaDB has a mode in which
 /// `''` is NULL, so such text is written in hexadecimal.
-pub fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     match text.is_empty() || text.contains(['\\', '\0']) {
         true => format!("_utf8mb4 {}", bytes_literal(text.as_bytes())),
         false => format!("'{}'", text.replace('\'', "''")),
@@ -15,7 +15,7 @@ pub fn literal(text: &str) -> String {
 }
 
 /// Writes bytes for a statement.
-pub fn bytes_literal(bytes: &[u8]) -> String {
+pub(crate) fn bytes_literal(bytes: &[u8]) -> String {
     format!("X'{}'", hex::encode(bytes))
 }
 

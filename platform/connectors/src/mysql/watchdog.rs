@@ -11,7 +11,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a second connection finds out about a silent session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SessionState {
+pub(crate) enum SessionState {
     /// It works on its statement, or the server does not tell.
     Busy,
     /// It is idle, or cannot send its response.
@@ -21,12 +21,12 @@ pub enum SessionState {
 }
 
 /// Asks a server about one of its sessions.
-pub trait SessionProbe: Send + Sync {
+pub(crate) trait SessionProbe: Send + Sync {
     fn state(&self) -> Pin<Box<dyn Future<Output = SessionState> + Send + '_>>;
 }
 
 /// Waits for a read or a write, unless the probe finds that this is in vain.
-pub async fn watched<T>(
+pub(crate) async fn watched<T>(
     probe: Option<&dyn SessionProbe>,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {

@@ -24,10 +24,10 @@ const READ_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 256 << 10;
 
 /// The highest `max_allowed_packet`.
-pub const PACKET_BYTES_MAX: u32 = 1 << 30;
+pub(crate) const PACKET_BYTES_MAX: u32 = 1 << 30;
 
 /// A stream, and the packets that have arrived on it.
-pub struct PacketStream {
+pub(crate) struct PacketStream {
     pub stream: Box<dyn Stream>,
     /// The server's address, for messages.
     pub location: String,
@@ -43,7 +43,7 @@ pub struct PacketStream {
 }
 
 impl PacketStream {
-    pub fn new(stream: Box<dyn Stream>, location: &str) -> PacketStream {
+    pub(crate) fn new(stream: Box<dyn Stream>, location: &str) -> PacketStream {
         PacketStream {
             stream,
             location: location.to_owned(),
@@ -56,7 +56,7 @@ impl PacketStream {
         }
     }
 
-    pub async fn send(&mut self, mut payload: impl Buf) -> Result<(), MySqlError> {
+    pub(crate) async fn send(&mut self, mut payload: impl Buf) -> Result<(), MySqlError> {
         let mut out = BytesMut::new();
         self.sequence = packet_to_chunks(self.sequence, &mut payload, &mut out);
         // The time limits count for each part, so a slow link is not taken for a broken one.
@@ -77,7 +77,7 @@ impl PacketStream {
     }
 
     /// The next packet, or the error that it holds. Waiting for it can be cancelled.
-    pub async fn packet(&mut self) -> Result<Bytes, MySqlError> {
+    pub(crate) async fn packet(&mut self) -> Result<Bytes, MySqlError> {
         let packet = loop {
             let Some(length) = self.whole_frame() else {
                 self.receive().await?;
@@ -111,7 +111,7 @@ impl PacketStream {
     }
 
     /// The next frame, and whether it ends its packet. Waiting for it can be cancelled.
-    pub async fn frame(&mut self) -> Result<(Bytes, bool), MySqlError> {
+    pub(crate) async fn frame(&mut self) -> Result<(Bytes, bool), MySqlError> {
         let length = loop {
             match self.whole_frame() {
                 Some(length) => break length,
@@ -128,7 +128,7 @@ impl PacketStream {
     }
 
     /// Whether all received bytes were taken.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.received.is_empty()
     }
 
@@ -156,7 +156,7 @@ impl PacketStream {
         }
     }
 
-    pub fn protocol_error(&self) -> MySqlError {
+    pub(crate) fn protocol_error(&self) -> MySqlError {
         MySqlError::Unsupported(format!("{} does not speak as MySQL does", self.location))
     }
 }

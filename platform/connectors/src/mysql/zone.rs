@@ -72,7 +72,7 @@ impl SessionZone {
 }
 
 /// The expression for a table's TIMESTAMP column as a DATETIME in UTC. NULL and the zero date stay as they are.
-pub fn utc_time(column: &str) -> String {
+pub(crate) fn utc_time(column: &str) -> String {
     format!(
         "CAST(IF(UNIX_TIMESTAMP({column}) > 0, TIMESTAMP '1970-01-01 00:00:00' + INTERVAL UNIX_TIMESTAMP({column}) SECOND, \
          CAST({column} AS CHAR)) AS DATETIME(6))"
@@ -80,13 +80,13 @@ pub fn utc_time(column: &str) -> String {
 }
 
 /// A local time that no TIMESTAMP from the time `utc` on is below. A comparison with it can use an index.
-pub fn earliest_local_time(utc: &str) -> String {
+pub(crate) fn earliest_local_time(utc: &str) -> String {
     let later = local_time(&format!("{utc} + INTERVAL 2 HOUR"));
     format!("LEAST({}, {later} - INTERVAL 2 HOUR)", local_time(utc))
 }
 
 /// A local time that no TIMESTAMP up to the time `utc` is above.
-pub fn latest_local_time(utc: &str) -> String {
+pub(crate) fn latest_local_time(utc: &str) -> String {
     let earlier = local_time(&format!("{utc} - INTERVAL 2 HOUR"));
     format!("GREATEST({}, {earlier} + INTERVAL 2 HOUR)", local_time(utc))
 }

@@ -74,7 +74,7 @@ type OnUnsupported = fn(ConnectError) -> Result<(), ConnectError>;
 
 /// The address of a database, and the login.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
+pub(crate) struct Address {
     /// Host name or IP address.
     pub host: String,
     /// The port; 5432 by default.
@@ -134,7 +134,7 @@ impl Default for Address {
 
 /// `targetServerType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TargetServerType {
+pub(crate) enum TargetServerType {
     /// The first host that responds.
     Any,
     /// A host with this role, and no other.
@@ -154,7 +154,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for other databases, and for unsupported options.
-    pub fn from_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+    pub(crate) fn from_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
         Address::read(url, user, password, Err)
     }
 
@@ -163,7 +163,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for other databases, and for invalid values.
-    pub fn of_stored_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+    pub(crate) fn of_stored_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
         Address::read(url, user, password, |unsupported| {
             tracing::warn!("{unsupported}");
             Ok(())
@@ -275,20 +275,20 @@ impl Address {
     }
 
     /// `HOST:PORT` of each host, in order.
-    pub fn hosts(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = String> {
         let others = self.others.iter().map(|(host, port)| host_port_text(host, port));
         std::iter::once(host_port_text(&self.host, self.port)).chain(others)
     }
 
     /// `HOST:PORT/DATABASE`, for messages.
-    pub fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         format!("{}:{}/{}", self.host, self.port, self.database)
     }
 }
 
 /// How a connection is encrypted, by PostgreSQL's names for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Encryption {
+pub(crate) enum Encryption {
     /// Not at all: `disable`.
     None,
     /// If the server refuses a connection without it: `allow`.
@@ -312,7 +312,7 @@ impl Encryption {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an unknown mode.
-    pub fn parse(setting: &str, mode: &str, authorities: &str) -> Result<Encryption, ConnectError> {
+    pub(crate) fn parse(setting: &str, mode: &str, authorities: &str) -> Result<Encryption, ConnectError> {
         let authorities = Some(authorities.trim().to_owned()).filter(|file| !file.is_empty());
         Ok(match mode.to_ascii_lowercase().as_str() {
             "disable" => Encryption::None,

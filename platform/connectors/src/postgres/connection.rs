@@ -41,7 +41,7 @@ const PROBE_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
 /// A column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
+pub(crate) struct Column {
     /// Its name or alias.
     pub name: String,
     /// The type's object id.
@@ -56,11 +56,11 @@ pub struct Column {
 
 /// A row: values in the order of the columns, as text.
 #[derive(Debug)]
-pub struct Row(postgres_protocol::message::backend::DataRowBody);
+pub(crate) struct Row(postgres_protocol::message::backend::DataRowBody);
 
 impl Row {
     /// The values in order; `None` is NULL.
-    pub fn values(&self) -> impl Iterator<Item = Option<Bytes>> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = Option<Bytes>> {
         let bytes = self.0.buffer_bytes();
         // PostgreSQL only sends valid rows. If one is invalid, its remaining values are NULL.
         let mut ranges = self.0.ranges();
@@ -69,14 +69,14 @@ impl Row {
     }
 
     /// One value as text; empty for NULL.
-    pub fn text(&self, at: usize) -> String {
+    pub(crate) fn text(&self, at: usize) -> String {
         let value = self.values().nth(at).flatten().unwrap_or_default();
         String::from_utf8_lossy(&value).into_owned()
     }
 }
 
 /// A connection. It is useless after any error except [`PgError::Server`].
-pub struct Connection {
+pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     received: BytesMut,
     /// The database's address, for messages.
@@ -101,7 +101,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn open(address: &Address, replication: bool) -> Result<Connection, PgError> {
+    pub(crate) async fn open(address: &Address, replication: bool) -> Result<Connection, PgError> {
         let (mut second_best, mut failure) = (None, None);
         for host in address.hosts() {
             let location = format!("{host}/{}", address.database);
@@ -178,7 +178,7 @@ impl Connection {
     }
 
     /// Changes how long the server may stay silent while a response is due, and returns the former limit.
-    pub fn set_response_timeout(&mut self, limit: Option<Duration>) -> Option<Duration> {
+    pub(crate) fn set_response_timeout(&mut self, limit: Option<Duration>) -> Option<Duration> {
         std::mem::replace(&mut self.response_timeout, limit)
     }
 
@@ -303,7 +303,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn run(&mut self, sql: &str) -> Result<(), PgError> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<(), PgError> {
         self.rows(sql).await.map(drop)
     }
 
@@ -311,7 +311,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
+    pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
         self.start(sql).await?;
         let mut rows = Vec::new();
         while let Some(row) = self.next().await? {
@@ -324,7 +324,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn start(&mut self, sql: &str) -> Result<Arc<[Column]>, PgError> {
+    pub(crate) async fn start(&mut self, sql: &str) -> Result<Arc<[Column]>, PgError> {
         // The statements of one query share a transaction, which a BEGIN among them keeps open.
         let prelude = if self.is_idle { &self.prelude[..] } else { &[] };
         let (mut unanswered, query) = (prelude.len(), prelude.concat() + sql);
@@ -361,7 +361,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn next(&mut self) -> Result<Option<Row>, PgError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Row>, PgError> {
         let mut failed = None;
         loop {
             match self.message().await? {
@@ -378,7 +378,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn start_copy_both(&mut self, sql: &str) -> Result<(), PgError> {
+    pub(crate) async fn start_copy_both(&mut self, sql: &str) -> Result<(), PgError> {
         self.send(|out| frontend::query(sql, out)).await?;
         loop {
             match self.received.first() {
@@ -404,7 +404,7 @@ impl Connection {
     ///
     /// # Errors
     /// All of [`PgError`].
-    pub async fn copied(&mut self) -> Result<Option<Bytes>, PgError> {
+    pub(crate) async fn copied(&mut self) -> Result<Option<Bytes>, PgError> {
         match self.message().await? {
             Message::CopyData(data) => Ok(Some(data.into_bytes())),
             Message::CopyDone | Message::CommandComplete(_) => Ok(None),
@@ -417,7 +417,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`PgError::Lost`].
-    pub async fn copy(&mut self, data: &[u8]) -> Result<(), PgError> {
+    pub(crate) async fn copy(&mut self, data: &[u8]) -> Result<(), PgError> {
         self.send(|out| frontend::CopyData::new(data).map(|data| data.write(out)))
             .await
     }

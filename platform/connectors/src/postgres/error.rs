@@ -8,7 +8,7 @@ use thiserror::Error;
 
 /// An error message of the server.
 #[derive(Clone, Debug, Default)]
-pub struct ServerError {
+pub(crate) struct ServerError {
     /// SQLSTATE, five letters and digits.
     pub code: String,
     pub message: String,
@@ -33,7 +33,7 @@ impl fmt::Display for ServerError {
 
 /// Why an operation failed.
 #[derive(Clone, Debug, Error)]
-pub enum PgError {
+pub(crate) enum PgError {
     /// The server cannot be reached.
     #[error("PostgreSQL at {location} cannot be reached: {reason}")]
     Unreachable {
@@ -58,7 +58,7 @@ pub enum PgError {
 
 impl PgError {
     /// The SQLSTATE, if the server refused a statement.
-    pub fn code(&self) -> Option<&str> {
+    pub(crate) fn code(&self) -> Option<&str> {
         match self {
             PgError::Server(server_error) => Some(&server_error.code),
             _ => None,
@@ -67,7 +67,7 @@ impl PgError {
 
     /// Whether it is known to pass: the server is starting, stopping, overloaded or read-only, or another transaction
     /// was in the way. The codes are those of appendix A in PostgreSQL's manual.
-    pub fn is_passing(&self) -> bool {
+    pub(crate) fn is_passing(&self) -> bool {
         let server_error = match self {
             PgError::Unreachable { .. } | PgError::Lost { .. } => return true,
             PgError::Unsupported(_) => return false,
@@ -87,7 +87,7 @@ impl PgError {
 
     /// Whether it is known to concern a row or a setting. The worker retries all other errors: a standby, for instance,
     /// refuses logical replication with the general codes 0A000 and 55000 until it is promoted.
-    pub fn is_permanent(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         let Some(code) = self.code() else {
             return matches!(self, PgError::Unsupported(_));
         };
@@ -97,7 +97,7 @@ impl PgError {
     }
 
     /// Whether the server refused a row for its values, and would take other rows.
-    pub fn is_row_error(&self) -> bool {
+    pub(crate) fn is_row_error(&self) -> bool {
         let PgError::Server(server_error) = self else {
             return false;
         };

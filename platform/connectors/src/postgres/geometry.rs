@@ -20,7 +20,7 @@ const POLYGON: u8 = 3;
 
 /// A geometric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     Point,
     Line,
     Circle,
@@ -32,7 +32,7 @@ pub enum Shape {
 
 impl Shape {
     /// `None` for other types.
-    pub fn for_oid(type_oid: u32) -> Option<Shape> {
+    pub(crate) fn for_oid(type_oid: u32) -> Option<Shape> {
         Some(match type_oid {
             oid::POINT => Shape::Point,
             oid::LINE => Shape::Line,
@@ -46,7 +46,7 @@ impl Shape {
     }
 
     /// The struct for a value in PostgreSQL's text.
-    pub fn read(self, text: &str) -> Option<Value> {
+    pub(crate) fn read(self, text: &str) -> Option<Value> {
         let words = text.split(|c| "()[]{}<>,".contains(c));
         let numbers = words
             .filter(|word| !word.is_empty())
@@ -84,7 +84,7 @@ impl Shape {
     }
 
     /// PostgreSQL's text for the fields of a struct; `None` if they are of another shape.
-    pub fn text(self, fields: &[Value]) -> Option<String> {
+    pub(crate) fn text(self, fields: &[Value]) -> Option<String> {
         use Value::Float;
         let (bytes, extensions) = match (self, fields) {
             (Shape::Point, [Float(x), Float(y), ..]) => return Some(format!("({x:?},{y:?})")),

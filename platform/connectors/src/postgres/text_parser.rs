@@ -11,59 +11,59 @@ use klamm_formats::{decimal, postgres_time};
 use super::geometry::Shape;
 
 /// Object ids of PostgreSQL's own types; they never change.
-pub mod oid {
+pub(crate) mod oid {
     #![allow(missing_docs, reason = "named as in pg_type")]
-    pub const BOOL: u32 = 16;
-    pub const BYTEA: u32 = 17;
-    pub const CHAR: u32 = 18;
-    pub const NAME: u32 = 19;
-    pub const INT8: u32 = 20;
-    pub const INT2: u32 = 21;
-    pub const INT4: u32 = 23;
-    pub const TEXT: u32 = 25;
-    pub const OID: u32 = 26;
-    pub const JSON: u32 = 114;
-    pub const XML: u32 = 142;
-    pub const CIDR: u32 = 650;
-    pub const POINT: u32 = 600;
-    pub const LSEG: u32 = 601;
-    pub const PATH: u32 = 602;
-    pub const BOX: u32 = 603;
-    pub const POLYGON: u32 = 604;
-    pub const LINE: u32 = 628;
-    pub const CIRCLE: u32 = 718;
-    pub const FLOAT4: u32 = 700;
-    pub const FLOAT8: u32 = 701;
-    pub const MACADDR8: u32 = 774;
-    pub const MONEY: u32 = 790;
-    pub const MACADDR: u32 = 829;
-    pub const INET: u32 = 869;
-    pub const BPCHAR: u32 = 1042;
-    pub const VARCHAR: u32 = 1043;
-    pub const DATE: u32 = 1082;
-    pub const TIME: u32 = 1083;
-    pub const TIMESTAMP: u32 = 1114;
-    pub const TIMESTAMPTZ: u32 = 1184;
-    pub const INTERVAL: u32 = 1186;
-    pub const TIMETZ: u32 = 1266;
-    pub const BIT: u32 = 1560;
-    pub const VARBIT: u32 = 1562;
-    pub const NUMERIC: u32 = 1700;
-    pub const UUID: u32 = 2950;
-    pub const TSVECTOR: u32 = 3614;
-    pub const JSONB: u32 = 3802;
-    pub const INT4RANGE: u32 = 3904;
-    pub const NUMRANGE: u32 = 3906;
-    pub const TSRANGE: u32 = 3908;
-    pub const TSTZRANGE: u32 = 3910;
-    pub const DATERANGE: u32 = 3912;
-    pub const INT8RANGE: u32 = 3926;
-    pub const TSTZMULTIRANGE: u32 = 4534;
+    pub(crate) const BOOL: u32 = 16;
+    pub(crate) const BYTEA: u32 = 17;
+    pub(crate) const CHAR: u32 = 18;
+    pub(crate) const NAME: u32 = 19;
+    pub(crate) const INT8: u32 = 20;
+    pub(crate) const INT2: u32 = 21;
+    pub(crate) const INT4: u32 = 23;
+    pub(crate) const TEXT: u32 = 25;
+    pub(crate) const OID: u32 = 26;
+    pub(crate) const JSON: u32 = 114;
+    pub(crate) const XML: u32 = 142;
+    pub(crate) const CIDR: u32 = 650;
+    pub(crate) const POINT: u32 = 600;
+    pub(crate) const LSEG: u32 = 601;
+    pub(crate) const PATH: u32 = 602;
+    pub(crate) const BOX: u32 = 603;
+    pub(crate) const POLYGON: u32 = 604;
+    pub(crate) const LINE: u32 = 628;
+    pub(crate) const CIRCLE: u32 = 718;
+    pub(crate) const FLOAT4: u32 = 700;
+    pub(crate) const FLOAT8: u32 = 701;
+    pub(crate) const MACADDR8: u32 = 774;
+    pub(crate) const MONEY: u32 = 790;
+    pub(crate) const MACADDR: u32 = 829;
+    pub(crate) const INET: u32 = 869;
+    pub(crate) const BPCHAR: u32 = 1042;
+    pub(crate) const VARCHAR: u32 = 1043;
+    pub(crate) const DATE: u32 = 1082;
+    pub(crate) const TIME: u32 = 1083;
+    pub(crate) const TIMESTAMP: u32 = 1114;
+    pub(crate) const TIMESTAMPTZ: u32 = 1184;
+    pub(crate) const INTERVAL: u32 = 1186;
+    pub(crate) const TIMETZ: u32 = 1266;
+    pub(crate) const BIT: u32 = 1560;
+    pub(crate) const VARBIT: u32 = 1562;
+    pub(crate) const NUMERIC: u32 = 1700;
+    pub(crate) const UUID: u32 = 2950;
+    pub(crate) const TSVECTOR: u32 = 3614;
+    pub(crate) const JSONB: u32 = 3802;
+    pub(crate) const INT4RANGE: u32 = 3904;
+    pub(crate) const NUMRANGE: u32 = 3906;
+    pub(crate) const TSRANGE: u32 = 3908;
+    pub(crate) const TSTZRANGE: u32 = 3910;
+    pub(crate) const DATERANGE: u32 = 3912;
+    pub(crate) const INT8RANGE: u32 = 3926;
+    pub(crate) const TSTZMULTIRANGE: u32 = 4534;
 }
 
 /// The unit of a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeUnit {
+pub(crate) enum TimeUnit {
     Millis,
     Micros,
     Nanos,
@@ -82,14 +82,14 @@ impl TimeUnit {
 
 /// A form of bytes as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Base64,
     Base64Url,
     Hex,
 }
 
 impl Encoding {
-    pub fn encode(self, bytes: &[u8]) -> String {
+    pub(crate) fn encode(self, bytes: &[u8]) -> String {
         let digits = |byte: &u8| {
             [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
         };
@@ -103,7 +103,7 @@ impl Encoding {
 
 /// How to parse a value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum TextParser {
+pub(crate) enum TextParser {
     /// `t` and `f`.
     Boolean,
     /// A whole number.
@@ -159,7 +159,7 @@ impl TextParser {
     ///
     /// # Errors
     /// The value, if the type cannot hold it.
-    pub fn read(&self, bytes: &Bytes) -> Result<Value, String> {
+    pub(crate) fn read(&self, bytes: &Bytes) -> Result<Value, String> {
         let text = || std::str::from_utf8(bytes).ok();
         let value = match self {
             TextParser::Boolean => match &bytes[..] {
@@ -233,7 +233,7 @@ impl TextParser {
 }
 
 /// Precision and scale of a NUMERIC column; `None` if it may have any.
-pub fn declared_numeric(modifier: i32) -> Option<(i32, i32)> {
+pub(crate) fn declared_numeric(modifier: i32) -> Option<(i32, i32)> {
     let packed = modifier.checked_sub(4).filter(|&packed| packed >= 0)?;
     // The scale is a signed 11-bit number.
     Some((packed >> 16 & 0xffff, ((packed & 0x7ff) ^ 0x400) - 0x400))
@@ -241,7 +241,7 @@ pub fn declared_numeric(modifier: i32) -> Option<(i32, i32)> {
 
 /// An amount of money as a plain number. Its separators, symbol and sign depend on `lc_monetary`, but every locale
 /// prints all `digits` after the point: `scale(0::money::numeric)`.
-pub fn amount(text: &str, digits: u8) -> String {
+pub(crate) fn amount(text: &str, digits: u8) -> String {
     let digits = usize::from(digits);
     let all: String = text.chars().filter(char::is_ascii_digit).collect();
     let all = format!("{all:0>width$}", width = digits + 1);

@@ -17,7 +17,7 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 ///
 /// # Errors
 /// For an invalid file, and for a server without TLS if the mode requires it.
-pub async fn dial(address: &Address, location: &str) -> io::Result<(Box<dyn Stream>, bool)> {
+pub(crate) async fn dial(address: &Address, location: &str) -> io::Result<(Box<dyn Stream>, bool)> {
     let (check, authorities) = match address.encryption.clone() {
         Encryption::Checked {
             name: true,

@@ -182,7 +182,7 @@ async fn launch(
 }
 
 /// A program that reads another system.
-pub struct ProgramSource {
+pub(crate) struct ProgramSource {
     process: Process,
     json: JsonConverter,
     /// The positions that were committed since the last request.
@@ -235,7 +235,7 @@ impl Source for ProgramSource {
 }
 
 /// A program that writes to another system.
-pub struct ProgramSink {
+pub(crate) struct ProgramSink {
     settings: Settings,
     process: Process,
     json: JsonConverter,

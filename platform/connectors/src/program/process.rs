@@ -30,7 +30,7 @@ const LINES_PER_SECOND_MAX: usize = 100;
 const LAST_LINES: usize = 10;
 
 /// The file of a program.
-pub fn find(name: &str) -> Result<PathBuf, ConnectError> {
+pub(crate) fn find(name: &str) -> Result<PathBuf, ConnectError> {
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
         return Err(ConnectError::Config(format!(
             "this worker runs no programs: its variable {DIRECTORY} is not set"
@@ -59,13 +59,13 @@ struct Fault {
 
 /// The time limit for a response, and the setting that gives it.
 #[derive(Clone, Copy)]
-pub struct ResponseTimeout {
+pub(crate) struct ResponseTimeout {
     pub time_limit: Duration,
     pub setting: &'static str,
 }
 
 /// A running program. Dropping it kills the program and its children.
-pub struct Process {
+pub(crate) struct Process {
     name: String,
     pub limit: ResponseTimeout,
     /// `None` once it was killed.
@@ -81,7 +81,7 @@ impl Process {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`] if there is no permit; [`ConnectError::Config`] if the system refuses the program.
-    pub fn start(
+    pub(crate) fn start(
         name: &str,
         command: Command,
         limit: ResponseTimeout,
@@ -124,7 +124,7 @@ impl Process {
     }
 
     /// False once the program has ended or missed its time.
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.child.is_some()
     }
 
@@ -133,7 +133,7 @@ impl Process {
     /// # Errors
     /// The program's own; [`ConnectError::Unavailable`] if it ends or is silent; [`ConnectError::Refused`] for an
     /// invalid response.
-    pub async fn request<A: DeserializeOwned>(
+    pub(crate) async fn request<A: DeserializeOwned>(
         &mut self,
         request: &impl Serialize,
     ) -> Result<A, ConnectError> {

@@ -4,12 +4,12 @@ use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::http::{host_and_port, host_port_text, unescaped};
 use klamm_security::tls::ServerCheck;
 
-pub const PORT: u16 = 6379;
+pub(crate) const PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 
 /// The kind of deployment that the hosts of an address belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Topology {
+pub(crate) enum Topology {
     /// The first is the server.
     Single,
     /// Sentinels, which know the master with this name.
@@ -19,7 +19,7 @@ pub enum Topology {
 }
 
 /// Where Redis is, and how to log in.
-pub struct Address {
+pub(crate) struct Address {
     /// `HOST:PORT` each, at least one.
     pub host_ports: Vec<String>,
     pub topology: Topology,
@@ -36,7 +36,7 @@ pub struct Address {
 }
 
 impl Address {
-    pub fn from_host_ports(host_ports: Vec<String>) -> Address {
+    pub(crate) fn from_host_ports(host_ports: Vec<String>) -> Address {
         Address {
             host_ports,
             topology: Topology::Single,
@@ -54,7 +54,7 @@ impl Address {
     ///
     /// # Errors
     /// [`ConnectError::Config`], which never quotes the URI: it may have a password.
-    pub fn of_uri(uri: &str) -> Result<Address, ConnectError> {
+    pub(crate) fn of_uri(uri: &str) -> Result<Address, ConnectError> {
         let invalid = |problem: &str| ConnectError::Config(format!("redis.uri: {problem}"));
         let (scheme, rest) = uri.split_once("://").unwrap_or_default();
         let (is_encrypted, has_sentinels) = match scheme.to_ascii_lowercase().as_str() {
@@ -121,7 +121,7 @@ impl Address {
 ///
 /// # Errors
 /// [`ConnectError::Config`].
-pub fn host_ports(setting: &str, hosts: &str, default_port: u16) -> Result<Vec<String>, ConnectError> {
+pub(crate) fn host_ports(setting: &str, hosts: &str, default_port: u16) -> Result<Vec<String>, ConnectError> {
     let host_port =
         |host: &str| host_and_port(host.trim(), default_port).map(|(host, port)| host_port_text(&host, port));
     let host_ports: Option<_> = hosts.trim_end_matches(',').split(',').map(host_port).collect();

@@ -11,7 +11,7 @@ const ALL_SLOTS: RangeInclusive<u16> = 0..=16383;
 
 /// A node's view of its cluster. Each node is a `HOST:PORT`.
 #[derive(Debug, Default)]
-pub struct SlotMap {
+pub(crate) struct SlotMap {
     masters: Vec<(RangeInclusive<u16>, String)>,
     /// Masters and replicas.
     pub nodes: Vec<String>,
@@ -21,7 +21,7 @@ pub struct SlotMap {
 impl SlotMap {
     /// Reads the response to CLUSTER SLOTS: each entry has the first and last slot, the master, and its replicas. It names
     /// the nodes as `cluster-preferred-endpoint-type` says, and so as their certificates do.
-    pub fn from_slots(response: &RespValue, queried: &str) -> SlotMap {
+    pub(crate) fn from_slots(response: &RespValue, queried: &str) -> SlotMap {
         let address = |node: &RespValue| match node.items() {
             [host, port, ..] => endpoint(host.text(), port.text(), queried),
             _ => None,
@@ -40,7 +40,7 @@ impl SlotMap {
     }
 
     /// Reads the response to CLUSTER NODES. A line has id, `IP:PORT@BUS`, six more words, and a master's slots.
-    pub fn from_nodes(response: &str, queried: &str) -> SlotMap {
+    pub(crate) fn from_nodes(response: &str, queried: &str) -> SlotMap {
         let mut map = SlotMap::default();
         for line in response.lines() {
             let mut words = line.split(' ');
@@ -62,7 +62,7 @@ impl SlotMap {
     }
 
     /// Adds the nodes in the response to CLUSTER NODES. CLUSTER SLOTS leaves out replicas that have copied no write yet.
-    pub fn add_nodes(&mut self, response: &str, queried: &str) {
+    pub(crate) fn add_nodes(&mut self, response: &str, queried: &str) {
         let mut by_ip = Vec::new();
         let mut by_name = Vec::new();
         // Each is `IP:PORT@BUS,HOSTNAME`. A node without an address has the port 0.
@@ -79,11 +79,11 @@ impl SlotMap {
         self.nodes.extend(if prefers_names { by_name } else { by_ip });
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.masters.is_empty()
     }
 
-    pub fn master(&self, slot: u16) -> Option<&str> {
+    pub(crate) fn master(&self, slot: u16) -> Option<&str> {
         let (_, master) = self.masters.iter().find(|(slots, _)| slots.contains(&slot))?;
         Some(master)
     }
@@ -91,7 +91,7 @@ impl SlotMap {
 
 /// A node's reply that another node takes a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Redirect {
+pub(crate) struct Redirect {
     pub host_port: String,
     /// ASK: the slot is still migrating, and its new node takes only commands that follow ASKING. Otherwise MOVED.
     pub is_ask: bool,
@@ -99,7 +99,7 @@ pub struct Redirect {
 
 impl Redirect {
     /// Reads `MOVED SLOT HOST:PORT` or `ASK SLOT HOST:PORT`.
-    pub fn parse(reason: &str, queried: &str) -> Option<Redirect> {
+    pub(crate) fn parse(reason: &str, queried: &str) -> Option<Redirect> {
         let mut words = reason.split(' ');
         let code = words.next().filter(|code| matches!(*code, "MOVED" | "ASK"))?;
         let (host, port) = words.nth(1)?.rsplit_once(':')?;
@@ -127,7 +127,7 @@ fn slot_range(first: &str, last: &str) -> Option<RangeInclusive<u16>> {
 }
 
 /// The CRC-16 (XMODEM) of a key, or of its part in braces, decides its slot.
-pub fn slot(key: &[u8]) -> u16 {
+pub(crate) fn slot(key: &[u8]) -> u16 {
     let tag = key.splitn(2, |&byte| byte == b'{').nth(1);
     let tag = tag.and_then(|rest| rest.get(..rest.iter().position(|&byte| byte == b'}')?));
     let step = |crc: u16, _| {

@@ -8,7 +8,7 @@ use klamm_connect_runtime::ConnectError;
 use klamm_support::sync::lock;
 
 /// How often a task that writes looks for new nodes.
-pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 const NODES_MAX: usize = 100;
 const DEPLOYMENTS_MAX: usize = 1000;
@@ -25,7 +25,7 @@ struct Deployment {
 }
 
 #[derive(Clone)]
-pub struct KnownNodes {
+pub(crate) struct KnownNodes {
     deployment: Deployment,
     /// `HOST:PORT` each, the configured ones first.
     nodes: Vec<String>,
@@ -36,7 +36,7 @@ pub struct KnownNodes {
 impl KnownNodes {
     /// Starts with the nodes that an earlier task of this process has discovered from the same settings, or
     /// else with the configured ones.
-    pub fn new(configured: &[String], master_name: Option<&str>) -> KnownNodes {
+    pub(crate) fn new(configured: &[String], master_name: Option<&str>) -> KnownNodes {
         debug_assert!(!configured.is_empty(), "an address has a host");
         let deployment = Deployment {
             configured: configured.to_vec(),
@@ -53,7 +53,7 @@ impl KnownNodes {
             })
     }
 
-    pub fn all(&self) -> &[String] {
+    pub(crate) fn all(&self) -> &[String] {
         &self.nodes
     }
 
@@ -62,7 +62,7 @@ impl KnownNodes {
     /// ids there is no check.
     ///
     /// A configured node always passes. If it has only unknown peers, their ids replace the known ones.
-    pub fn admit(&mut self, node: &str, ids: &BTreeSet<String>) -> Result<(), ConnectError> {
+    pub(crate) fn admit(&mut self, node: &str, ids: &BTreeSet<String>) -> Result<(), ConnectError> {
         if ids.is_empty() || self.ids.is_empty() || !self.ids.is_disjoint(ids) {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl KnownNodes {
     }
 
     /// Replaces the discovered nodes and their ids, and keeps them for later tasks of this process.
-    pub fn update(&mut self, found: &[String], ids: BTreeSet<String>) {
+    pub(crate) fn update(&mut self, found: &[String], ids: BTreeSet<String>) {
         self.ids = ids;
         self.nodes.clone_from(&self.deployment.configured);
         for node in found {

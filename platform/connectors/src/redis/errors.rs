@@ -30,7 +30,7 @@ const NAMED_NODES_MAX: usize = 10;
 
 /// Converts an error of Redis for which no record is at fault. One about a setting stops the task, and any
 /// other is retried.
-pub fn refusal(host_port: &str, reason: &str) -> ConnectError {
+pub(crate) fn refusal(host_port: &str, reason: &str) -> ConnectError {
     // Before its version 7, Redis puts its own words before the error of a script.
     let own = reason.rsplit_once(": -").map_or(reason, |(_, own)| own);
     let error_text = format!("Redis at {host_port} says: {reason}");
@@ -44,7 +44,7 @@ pub fn refusal(host_port: &str, reason: &str) -> ConnectError {
 }
 
 /// The error for a redirect to a sink that does not know of the cluster.
-pub fn unexpected_redirect(host_port: &str, reason: &str) -> Option<ConnectError> {
+pub(crate) fn unexpected_redirect(host_port: &str, reason: &str) -> Option<ConnectError> {
     let is_redirect = reason.starts_with("MOVED ") || reason.starts_with("ASK ");
     is_redirect.then(|| {
         ConnectError::Refused(format!(
@@ -55,7 +55,7 @@ pub fn unexpected_redirect(host_port: &str, reason: &str) -> Option<ConnectError
 }
 
 /// One error for all sentinels or nodes that were asked in vain. It is retried if any of them may respond later.
-pub fn of_all_nodes(errors: &[ConnectError]) -> ConnectError {
+pub(crate) fn of_all_nodes(errors: &[ConnectError]) -> ConnectError {
     let reasons = Vec::from_iter(errors.iter().take(NAMED_NODES_MAX).map(ToString::to_string)).join("; ");
     match errors.iter().any(ConnectError::is_passing) {
         true => ConnectError::Unavailable(reasons),
@@ -64,7 +64,7 @@ pub fn of_all_nodes(errors: &[ConnectError]) -> ConnectError {
 }
 
 /// Whether the user may not run a command, or the server does not offer it.
-pub fn is_forbidden(reason: &str) -> bool {
+pub(crate) fn is_forbidden(reason: &str) -> bool {
     reason.starts_with("NOPERM") || reason.starts_with("ERR unknown")
 }
 

@@ -16,7 +16,7 @@ type Command = Vec<Vec<u8>>;
 
 /// The Redis type for records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RedisType {
+pub(crate) enum RedisType {
     Stream,
     Text,
     Hash,
@@ -34,7 +34,7 @@ impl RedisType {
     }
 
     /// Whether the server's error is about one record, and it would take others.
-    pub fn is_record_error(self, reason: &str) -> bool {
+    pub(crate) fn is_record_error(self, reason: &str) -> bool {
         match self {
             RedisType::Json => [
                 "WRONGTYPE",
@@ -53,7 +53,7 @@ impl RedisType {
 
 /// Builds Redis commands from records, according to the sink's settings.
 #[derive(Debug)]
-pub struct CommandBuilder {
+pub(crate) struct CommandBuilder {
     pub redis_type: RedisType,
     /// The key of a collection, or the prefix of other keys.
     keyspace: String,
@@ -66,7 +66,7 @@ pub struct CommandBuilder {
 
 impl CommandBuilder {
     /// Each value under the record's key alone.
-    pub const KEYS_AND_VALUES: CommandBuilder = CommandBuilder {
+    pub(crate) const KEYS_AND_VALUES: CommandBuilder = CommandBuilder {
         redis_type: RedisType::Text,
         keyspace: String::new(),
         separator: String::new(),
@@ -74,7 +74,7 @@ impl CommandBuilder {
         has_json_keys: true,
     };
 
-    pub fn from_settings(settings: &Settings) -> CommandBuilder {
+    pub(crate) fn from_settings(settings: &Settings) -> CommandBuilder {
         CommandBuilder {
             redis_type: match settings.text("redis.type").to_ascii_uppercase().as_str() {
                 "STRING" => RedisType::Text,
@@ -97,7 +97,7 @@ impl CommandBuilder {
     ///
     /// # Errors
     /// Why the record cannot be stored in Redis.
-    pub fn commands(&self, record: &Record) -> Result<(Vec<u8>, Vec<Command>), String> {
+    pub(crate) fn commands(&self, record: &Record) -> Result<(Vec<u8>, Vec<Command>), String> {
         let mut key = self.keyspace.replace("${topic}", &record.topic).into_bytes();
         if self.redis_type.has_own_key() {
             key.extend(self.separator.bytes().filter(|_| !self.keyspace.is_empty()));

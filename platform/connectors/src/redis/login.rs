@@ -13,7 +13,7 @@ use super::resp::Client;
 /// The time limit for a sentinel or node that is asked for the masters. Another one can respond in its place.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub struct RedisDialer {
+pub(crate) struct RedisDialer {
     pub address: Address,
     pub dial: Arc<dyn Dial>,
     /// The time limit for a master's response.
@@ -21,12 +21,16 @@ pub struct RedisDialer {
 }
 
 impl RedisDialer {
-    pub fn discovery_timeout(&self) -> Duration {
+    pub(crate) fn discovery_timeout(&self) -> Duration {
         self.time_limit.min(DISCOVERY_TIMEOUT)
     }
 
     /// Connects to a server with data, and selects the database.
-    pub async fn open_server(&self, host_port: &str, time_limit: Duration) -> Result<Client, ConnectError> {
+    pub(crate) async fn open_server(
+        &self,
+        host_port: &str,
+        time_limit: Duration,
+    ) -> Result<Client, ConnectError> {
         let mut client = Client::open(&*self.dial, host_port, time_limit).await?;
         log_in(&mut client, host_port, &self.address.user, &self.address.password).await?;
         // This also shows that a password is missing.
@@ -41,7 +45,7 @@ impl RedisDialer {
         }
     }
 
-    pub async fn open_sentinel(&self, host_port: &str) -> Result<Client, ConnectError> {
+    pub(crate) async fn open_sentinel(&self, host_port: &str) -> Result<Client, ConnectError> {
         let mut client = Client::open(&*self.dial, host_port, self.discovery_timeout()).await?;
         let address = &self.address;
         if !address.sentinel_password.is_empty() {

@@ -37,7 +37,7 @@ use self::servers::ServerPool;
 use self::writer::{RedisWriter, ReplicaWait};
 
 /// The sink of Redis Inc.
-pub struct Redis(RedisWriter);
+pub(crate) struct Redis(RedisWriter);
 
 impl Sink for Redis {
     const CLASS: &'static str = "com.redis.kafka.connect.RedisSinkConnector";
@@ -136,7 +136,7 @@ impl Sink for Redis {
 }
 
 /// The community's sink: writes each record as a key with its value.
-pub struct RedisCache(RedisWriter);
+pub(crate) struct RedisCache(RedisWriter);
 
 impl Sink for RedisCache {
     const CLASS: &'static str = "com.github.jcustenborder.kafka.connect.redis.RedisSinkConnector";

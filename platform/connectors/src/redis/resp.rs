@@ -56,7 +56,7 @@ const SCRIPT_WORDS_MAX: usize = 7000;
 
 /// Several commands, encoded.
 #[derive(Debug, Default)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     bytes: Vec<u8>,
     /// For each command, the number of its words and their range in `bytes`.
     words: Vec<(usize, std::ops::Range<usize>)>,
@@ -69,7 +69,7 @@ fn put_word(word: &[u8], out: &mut Vec<u8>) {
 }
 
 impl Pipeline {
-    pub fn add<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
+    pub(crate) fn add<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
         let parts: Vec<&[u8]> = parts.into_iter().collect();
         self.bytes.extend(format!("*{}\r\n", parts.len()).as_bytes());
         let begin = self.bytes.len();
@@ -80,7 +80,7 @@ impl Pipeline {
     }
 
     /// Adds some commands of another pipeline.
-    pub fn copy_from(&mut self, other: &Pipeline, commands: std::ops::Range<usize>) {
+    pub(crate) fn copy_from(&mut self, other: &Pipeline, commands: std::ops::Range<usize>) {
         for (count, range) in &other.words[commands] {
             self.bytes.extend(format!("*{count}\r\n").as_bytes());
             let begin = self.bytes.len();
@@ -93,7 +93,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// [`ConnectError::Record`] for a command that is too long for a script.
-    pub fn once(&self, log: &str, id: &str) -> Result<Pipeline, ConnectError> {
+    pub(crate) fn once(&self, log: &str, id: &str) -> Result<Pipeline, ConnectError> {
         let head = ["EVAL", ONCE, "1", log, id];
         let total = head.len() + self.words.iter().map(|(count, _)| 1 + count).sum::<usize>();
         let mut bytes = format!("*{total}\r\n").into_bytes();
@@ -115,22 +115,22 @@ impl Pipeline {
     }
 
     /// A single command of text.
-    pub fn single(words: &[&str]) -> Pipeline {
+    pub(crate) fn single(words: &[&str]) -> Pipeline {
         let mut commands = Pipeline::default();
         commands.add(words.iter().map(|word| word.as_bytes()));
         commands
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.words.len()
     }
 }
 
 /// A response, or the first error in it.
-pub type Reply = Result<RespValue, String>;
+pub(crate) type Reply = Result<RespValue, String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum RespValue {
+pub(crate) enum RespValue {
     #[default]
     Null,
     /// A string or a number.
@@ -140,7 +140,7 @@ pub enum RespValue {
 
 impl RespValue {
     /// Empty unless it is a string or a number.
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         match self {
             RespValue::Text(text) => text,
             _ => "",
@@ -148,7 +148,7 @@ impl RespValue {
     }
 
     /// Empty unless it is an array.
-    pub fn items(&self) -> &[RespValue] {
+    pub(crate) fn items(&self) -> &[RespValue] {
         match self {
             RespValue::Array(items) => items,
             _ => &[],
@@ -156,7 +156,7 @@ impl RespValue {
     }
 
     /// A value in an array of names and values; empty if the name is missing.
-    pub fn field(&self, name: &str) -> &str {
+    pub(crate) fn field(&self, name: &str) -> &str {
         let (pairs, _) = self.items().as_chunks::<2>();
         pairs
             .iter()
@@ -225,7 +225,7 @@ fn parse(rest: &mut &[u8], depth: usize) -> Result<Reply, ParseError> {
 }
 
 /// A connection.
-pub struct Client {
+pub(crate) struct Client {
     stream: Box<dyn Stream>,
     received: BytesMut,
     time_limit: Duration,
@@ -237,7 +237,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`].
-    pub async fn open(
+    pub(crate) async fn open(
         dial: &dyn Dial,
         host_port: &str,
         time_limit: Duration,
@@ -262,7 +262,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::run`].
-    pub async fn request(&mut self, words: &[&str]) -> Result<Reply, ConnectError> {
+    pub(crate) async fn request(&mut self, words: &[&str]) -> Result<Reply, ConnectError> {
         Ok(self.run(&Pipeline::single(words)).await?.remove(0))
     }
 
@@ -270,7 +270,7 @@ impl Client {
     ///
     /// # Errors
     /// If the connection breaks. It is useless then.
-    pub async fn run(&mut self, commands: &Pipeline) -> Result<Vec<Reply>, ConnectError> {
+    pub(crate) async fn run(&mut self, commands: &Pipeline) -> Result<Vec<Reply>, ConnectError> {
         let time_limit = self.time_limit;
         match timeout(time_limit, self.exchange(commands)).await {
             Ok(responses) => responses,

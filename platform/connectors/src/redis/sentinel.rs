@@ -17,7 +17,7 @@ use super::resp::{Client, Pipeline, RespValue};
 /// Sentinels ping each other every second. One without a reply for this many milliseconds is out of reach.
 const PING_AGE_MAX_MS: u64 = 10_000;
 
-pub struct Sentinels {
+pub(crate) struct Sentinels {
     master_name: String,
     known: KnownNodes,
     clients: BTreeMap<String, Client>,
@@ -28,7 +28,7 @@ pub struct Sentinels {
 
 /// What one sentinel knows about the master.
 #[derive(Clone, Debug, Default)]
-pub struct MasterView {
+pub(crate) struct MasterView {
     pub host_port: String,
     /// The replicas that it has seen, connected or not.
     pub replica_count: i64,
@@ -47,7 +47,7 @@ pub struct MasterView {
 }
 
 impl Sentinels {
-    pub fn new(configured: &[String], master_name: &str) -> Sentinels {
+    pub(crate) fn new(configured: &[String], master_name: &str) -> Sentinels {
         Sentinels {
             master_name: master_name.to_owned(),
             known: KnownNodes::new(configured, Some(master_name)),
@@ -61,7 +61,7 @@ impl Sentinels {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`] during a failover; those of all sentinels if none knows the master.
-    pub async fn master(&mut self, dialer: &RedisDialer) -> Result<MasterView, ConnectError> {
+    pub(crate) async fn master(&mut self, dialer: &RedisDialer) -> Result<MasterView, ConnectError> {
         let is_refresh = Instant::now() >= self.refresh_at;
         if is_refresh {
             self.silent.clear();

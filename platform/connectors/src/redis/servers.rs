@@ -18,7 +18,7 @@ use super::resp::{Client, RespValue};
 use super::sentinel::Sentinels;
 
 /// The servers behind an address, and connections to them.
-pub struct ServerPool {
+pub(crate) struct ServerPool {
     dialer: RedisDialer,
     masters: MasterDiscovery,
     clients: BTreeMap<String, Client>,
@@ -50,7 +50,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`], or [`ConnectError::Refused`] for a wrong password.
-    pub async fn start(
+    pub(crate) async fn start(
         address: Address,
         dial: Arc<dyn Dial>,
         time_limit: Duration,
@@ -87,17 +87,17 @@ impl ServerPool {
         Ok(servers)
     }
 
-    pub fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.masters, MasterDiscovery::Cluster { .. })
     }
 
     /// Whether a replica may take over from a master.
-    pub fn has_failover(&self) -> bool {
+    pub(crate) fn has_failover(&self) -> bool {
         !matches!(self.masters, MasterDiscovery::Single(_))
     }
 
     /// Closes the connections to the masters, which the next [`ServerPool::find`] looks up anew.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.clients.clear();
         match &mut self.masters {
             MasterDiscovery::Single(_) => {}
@@ -110,7 +110,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// Those of all sentinels or nodes, if none knows them.
-    pub async fn find(&mut self) -> Result<(), ConnectError> {
+    pub(crate) async fn find(&mut self) -> Result<(), ConnectError> {
         match &mut self.masters {
             MasterDiscovery::Monitored {
                 sentinels,
@@ -156,7 +156,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`] if no node of a cluster has its slot.
-    pub fn master_of(&self, key: &[u8]) -> Result<&str, ConnectError> {
+    pub(crate) fn master_of(&self, key: &[u8]) -> Result<&str, ConnectError> {
         let master = match &self.masters {
             MasterDiscovery::Single(master) => Some(master.as_str()),
             MasterDiscovery::Monitored { master, .. } => master.as_deref(),
@@ -171,7 +171,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// As [`ServerPool::start`].
-    pub async fn client(&mut self, host_port: &str) -> Result<&mut Client, ConnectError> {
+    pub(crate) async fn client(&mut self, host_port: &str) -> Result<&mut Client, ConnectError> {
         Ok(match self.clients.entry(host_port.to_owned()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -184,7 +184,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`] if the server is no master.
-    pub async fn replica_count(&mut self, master: &str) -> Result<i64, ConnectError> {
+    pub(crate) async fn replica_count(&mut self, master: &str) -> Result<i64, ConnectError> {
         // A tool that only reads the replication stream has no port, and may never acknowledge it.
         let is_server = |replica: &RespValue| matches!(replica.items(), [_, port, ..] if port.text() != "0");
         match self.client(master).await?.request(&["ROLE"]).await? {
@@ -202,7 +202,7 @@ impl ServerPool {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`] if a failover may discard what the server has confirmed so far.
-    pub async fn confirm_master(&mut self, master: &str, replicas: i64) -> Result<(), ConnectError> {
+    pub(crate) async fn confirm_master(&mut self, master: &str, replicas: i64) -> Result<(), ConnectError> {
         let MasterDiscovery::Monitored { sentinels, .. } = &mut self.masters else {
             return self.check_cluster_state(master).await;
         };
@@ -233,7 +233,7 @@ impl ServerPool {
     }
 
     /// Handles the server's error for a check. A user who may only write goes on without the check, and gets a warning.
-    pub fn skip_if_forbidden(
+    pub(crate) fn skip_if_forbidden(
         &mut self,
         command: &'static str,
         master: &str,
@@ -248,7 +248,7 @@ impl ServerPool {
 
     /// The warning for the task's status, if checks against a failover were skipped because the user may not
     /// run their commands.
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let commands = Vec::from_iter(self.forbidden.iter().copied()).join(", ");
         (!commands.is_empty()).then(|| {
             format!("a failover of Redis may lose records. Let the user run {commands}, and restart the task")

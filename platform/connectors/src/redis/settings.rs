@@ -3,7 +3,7 @@
 use klamm_connect_runtime::names::NameRule;
 use klamm_connect_runtime::settings::{Setting, Type};
 
-pub const SETTINGS: &[Setting] = &[
+pub(crate) const SETTINGS: &[Setting] = &[
     Setting::new(
         "redis.uri",
         Type::Text,
@@ -127,7 +127,7 @@ pub const SETTINGS: &[Setting] = &[
     ),
 ];
 
-pub const CACHE_SETTINGS: &[Setting] = &[
+pub(crate) const CACHE_SETTINGS: &[Setting] = &[
     Setting::new(
         "redis.hosts",
         Type::List,
@@ -186,7 +186,7 @@ pub const CACHE_SETTINGS: &[Setting] = &[
 const CHARSET: NameRule =
     NameRule::refused("redis.charset", "text is written in UTF-8").unless(&["UTF-8", "UTF8"]);
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     CHARSET,
     NameRule::without_effect("redis.pool", "a task has one connection to each server"),
     // Before its version 0.9, the Java connector had these in place of redis.type and redis.keyspace.
@@ -194,7 +194,7 @@ pub const NAMES: &[NameRule] = &[
     NameRule::refused("redis.key", "use redis.keyspace"),
 ];
 
-pub const CACHE_NAMES: &[NameRule] = &[
+pub(crate) const CACHE_NAMES: &[NameRule] = &[
     CHARSET,
     NameRule::without_effect(
         "redis.auto.reconnect.enabled redis.connection.attempts redis.connection.retry.delay.ms",

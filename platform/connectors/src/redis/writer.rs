@@ -21,7 +21,7 @@ const WAIT_STEP_MS: i64 = 500;
 
 /// The replicas that must have a batch before its offsets are committed.
 #[derive(Clone, Copy, Debug)]
-pub enum ReplicaWait {
+pub(crate) enum ReplicaWait {
     /// With sentinels or in a cluster, all that the master lists. A failover may promote any of them.
     AllConnected,
     /// `redis.wait.replicas` and `redis.wait.timeout`.
@@ -29,7 +29,7 @@ pub enum ReplicaWait {
 }
 
 /// The servers, and how to write there.
-pub struct RedisWriter {
+pub(crate) struct RedisWriter {
     pub servers: ServerPool,
     pub layout: CommandBuilder,
     /// The prefix of the keys with the ids of written batches, if each is to be written once.
@@ -58,7 +58,11 @@ struct CommandUnit {
 type MasterWrites = BTreeMap<String, MasterWrite>;
 
 impl RedisWriter {
-    pub async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
+    pub(crate) async fn put(
+        &mut self,
+        records: &[Record],
+        batch: Option<&Batch>,
+    ) -> Result<(), ConnectError> {
         let written = self.write(records, batch).await;
         // After a failover, or when slots have moved, other servers take the writes.
         if written.as_ref().is_err_and(ConnectError::is_passing) {

@@ -16,7 +16,7 @@ const BLOCK_BYTES: usize = 64_000;
 
 /// `avro.codec`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Codec {
+pub(crate) enum Codec {
     Null,
     Deflate,
     Snappy,
@@ -24,7 +24,7 @@ pub enum Codec {
 
 impl Codec {
     /// The codec that a checked setting names.
-    pub fn named(name: &str) -> Codec {
+    pub(crate) fn named(name: &str) -> Codec {
         let found = [Codec::Deflate, Codec::Snappy]
             .into_iter()
             .find(|codec| codec.name().eq_ignore_ascii_case(name));
@@ -62,7 +62,7 @@ impl Codec {
 ///
 /// # Errors
 /// If they have no form in Avro.
-pub fn file(values: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
+pub(crate) fn file(values: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
     let schema = values.first().and_then(|data| data.schema.as_ref());
     let schema = schema.ok_or("an Avro file needs values with a schema")?;
     let (avro, schema) = klamm_formats::Codec::describe(SchemaType::Avro, schema, Default::default())?;

@@ -39,7 +39,7 @@ fn invalid(setting: &'static str) -> impl Fn(String) -> ConnectError {
 }
 
 /// A client for one bucket.
-pub struct Bucket {
+pub(crate) struct Bucket {
     name: String,
     /// Begins objects, with their encryption and ACL.
     creator: AmazonS3,
@@ -49,7 +49,10 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn from_settings(settings: &Settings, environment: Environment) -> Result<Bucket, ConnectError> {
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        environment: Environment,
+    ) -> Result<Bucket, ConnectError> {
         let location = location(settings, environment)?;
         let builder = || match settings.flag("s3.send.digest") {
             true => location.builder().with_checksum_algorithm(Checksum::SHA256),
@@ -70,7 +73,7 @@ impl Bucket {
     }
 
     /// Finds a wrong key, role, region or bucket at the start. The first object may be due only hours later.
-    pub async fn check(&self) -> Result<(), ConnectError> {
+    pub(crate) async fn check(&self) -> Result<(), ConnectError> {
         let credentials = self.client.credentials().get_credential().await;
         credentials.map_err(|error| failed("no credentials for the store", error.into()))?;
         let one = PaginatedListOptions {
@@ -91,7 +94,7 @@ impl Bucket {
         }
     }
 
-    pub async fn head_object(&self, path: &Path) -> Result<StoredObject, ConnectError> {
+    pub(crate) async fn head_object(&self, path: &Path) -> Result<StoredObject, ConnectError> {
         let head = self
             .client
             .get_opts(path, GetOptions::default().with_head(true))
@@ -105,7 +108,7 @@ impl Bucket {
     }
 
     /// Writes or replaces an object. Readers see all of it or nothing.
-    pub async fn put(&self, path: &Path, body: Bytes, attributes: Attributes) -> Result<(), PutError> {
+    pub(crate) async fn put(&self, path: &Path, body: Bytes, attributes: Attributes) -> Result<(), PutError> {
         let sent = match body.len() > self.part_bytes {
             true => self.put_parts(path, body, attributes).await,
             false => self
@@ -195,7 +198,7 @@ fn concerns_settings(status: u16, code: &str) -> bool {
 
 /// Why an object was not written.
 #[derive(Debug)]
-pub struct PutError {
+pub(crate) struct PutError {
     pub error: ConnectError,
     /// Whether the store has refused it for its size.
     pub is_too_large: bool,
@@ -309,7 +312,7 @@ fn credentials(
 }
 
 /// The settings of a login that would not be read, because another one is missing or wins.
-pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     const CLASS: &str = "s3.credentials.provider.class";
     let value = |name: &str| raw_config.get(name).map_or("", |value| value.trim());
     let class = value(CLASS).to_ascii_lowercase();

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Codec {
+pub(crate) enum Codec {
     None,
     Snappy,
     Gzip,
@@ -12,7 +12,7 @@ pub enum Codec {
 
 impl Codec {
     /// The codec that a checked setting names.
-    pub fn named(name: &str) -> Codec {
+    pub(crate) fn named(name: &str) -> Codec {
         match name.to_ascii_lowercase().as_str() {
             "snappy" => Codec::Snappy,
             "gzip" => Codec::Gzip,
@@ -22,7 +22,7 @@ impl Codec {
     }
 
     /// Compresses a whole object, for which the settings have only gzip.
-    pub fn finish(self, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
+    pub(crate) fn finish(self, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
         if self != Codec::Gzip {
             return Ok(bytes);
         }

@@ -23,7 +23,7 @@ use crate::sinks::row::{logical_text, offset_ns, zone};
 const NAME_BYTES_MAX: usize = 1000;
 
 /// The values that go into one object.
-pub struct Object {
+pub(crate) struct Object {
     /// Its name, without an extension.
     pub name: String,
     pub values: Vec<Data>,
@@ -48,7 +48,7 @@ enum TimestampExtractor {
 }
 
 /// The settings for names.
-pub struct ObjectLayout {
+pub(crate) struct ObjectLayout {
     root: String,
     delimiter: String,
     digits: usize,
@@ -61,7 +61,10 @@ pub struct ObjectLayout {
 
 impl ObjectLayout {
     /// With `one_schema_each`, values with different schemas go into different objects.
-    pub fn from_settings(settings: &Settings, one_schema_each: bool) -> Result<ObjectLayout, ConnectError> {
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        one_schema_each: bool,
+    ) -> Result<ObjectLayout, ConnectError> {
         let root = settings.text("topics.dir").trim_matches('/');
         Ok(ObjectLayout {
             root: if root.is_empty() {
@@ -81,7 +84,7 @@ impl ObjectLayout {
     }
 
     /// The directory of the records that arrive at this time; `None` unless the wall clock names directories.
-    pub fn period(&self, now_us: i64) -> Option<String> {
+    pub(crate) fn period(&self, now_us: i64) -> Option<String> {
         let Partitioner::Time {
             clock: TimestampExtractor::Batch,
             ..
@@ -102,7 +105,7 @@ impl ObjectLayout {
     ///
     /// # Errors
     /// Why a record cannot be assigned to an object.
-    pub fn objects(&self, records: &[Record], batch: &Batch) -> Result<Vec<Object>, String> {
+    pub(crate) fn objects(&self, records: &[Record], batch: &Batch) -> Result<Vec<Object>, String> {
         let mut directories: BTreeMap<String, Vec<Object>> = BTreeMap::new();
         for record in records {
             if record.value.value.is_null() {

@@ -30,7 +30,7 @@ use self::origin::ObjectOrigin;
 use crate::sinks::standalone::StandaloneTask;
 
 /// A sink task that writes objects to a bucket.
-pub struct S3 {
+pub(crate) struct S3 {
     bucket: Bucket,
     layout: ObjectLayout,
     format: Format,

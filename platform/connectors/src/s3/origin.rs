@@ -11,14 +11,14 @@ const GENERATION: Attribute = Attribute::Metadata(Cow::Borrowed("generation"));
 const BATCH: Attribute = Attribute::Metadata(Cow::Borrowed("batch"));
 
 /// What a HEAD request has found under a name.
-pub enum StoredObject {
+pub(crate) enum StoredObject {
     Absent,
     /// The key may only write.
     Unreadable,
     Present(Attributes),
 }
 
-pub struct ObjectOrigin {
+pub(crate) struct ObjectOrigin {
     pub topic_id: Uuid,
     pub generation: u64,
     pub batch_id: String,
@@ -26,7 +26,7 @@ pub struct ObjectOrigin {
 
 impl ObjectOrigin {
     /// The object's metadata.
-    pub fn to_attributes(&self) -> Attributes {
+    pub(crate) fn to_attributes(&self) -> Attributes {
         Attributes::from_iter([
             (TOPIC_ID, self.topic_id.to_string()),
             (GENERATION, self.generation.to_string()),
@@ -35,7 +35,7 @@ impl ObjectOrigin {
     }
 
     /// Whether the object may take its usual name. One without metadata is of this topic, from before any failover.
-    pub fn may_replace(&self, stored: &StoredObject) -> bool {
+    pub(crate) fn may_replace(&self, stored: &StoredObject) -> bool {
         let attributes = match stored {
             StoredObject::Absent => return true,
             StoredObject::Unreadable => return self.generation == 0,
@@ -51,7 +51,7 @@ impl ObjectOrigin {
     }
 
     /// What its other name has before the extension.
-    pub fn name_suffix(&self) -> String {
+    pub(crate) fn name_suffix(&self) -> String {
         match self.generation {
             0 => format!(".{}", self.topic_id),
             generation => format!(".{}.{generation}", self.topic_id),

@@ -32,7 +32,7 @@ const SCALE_MAX: u32 = 1000;
 ///
 /// # Errors
 /// The part that has no form in Parquet, or does not fit the schema.
-pub fn file(rows: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
+pub(crate) fn file(rows: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
     let schema = rows.first().and_then(|row| row.schema.as_deref());
     let schema = schema.filter(|schema| !schema.fields().is_empty());
     let schema = schema.ok_or("Parquet needs a struct with a schema: use a converter that has schemas")?;

@@ -6,7 +6,7 @@
 use klamm_connect_runtime::data::{Data, Kind, Schema, Value};
 
 /// The value with the schema of `like`; `None` if that one lacks a part of it, or needs a field that it has not.
-pub fn projected(data: &Data, like: &Data) -> Option<Data> {
+pub(crate) fn projected(data: &Data, like: &Data) -> Option<Data> {
     let schema = like.schema.clone()?;
     let value = project(&data.value, data.schema.as_deref()?, &schema)?;
     Some(Data::new(schema, value))

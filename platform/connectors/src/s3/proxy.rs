@@ -11,7 +11,7 @@ use klamm_support::outbound::OutboundDialer;
 use klamm_support::{Dial, DialFuture};
 
 /// Opens tunnels to a store.
-pub struct Proxy {
+pub(crate) struct Proxy {
     place: String,
     /// `NAME:PASSWORD`, or empty.
     login: String,
@@ -27,7 +27,7 @@ impl fmt::Debug for Proxy {
 
 impl Proxy {
     /// `HOST:PORT` of a URL. The worker's credentials never pass a proxy that a connector chooses.
-    pub fn place(url: &str, raw_config: &RawConfig) -> Result<String, ConnectError> {
+    pub(crate) fn place(url: &str, raw_config: &RawConfig) -> Result<String, ConnectError> {
         let refused = |reason: &str| ConnectError::Config(reason.to_owned());
         if raw_config
             .get("aws.access.key.id")
@@ -44,7 +44,10 @@ impl Proxy {
     }
 
     /// `None` also if [`Proxy::place`] refuses it: a stored connector runs without it, as its status says.
-    pub fn from_settings(settings: &Settings, store: &Endpoint) -> Result<Option<Proxy>, ConnectError> {
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        store: &Endpoint,
+    ) -> Result<Option<Proxy>, ConnectError> {
         let Ok(place) = Proxy::place(settings.text("s3.proxy.url"), settings.given()) else {
             return Ok(None);
         };

@@ -6,7 +6,7 @@ use klamm_connect_runtime::data::{Data, Value};
 use crate::sinks::row::{LogicalValue, SECOND_NS};
 
 /// Milliseconds since 1970; `None` if the value is no time.
-pub fn time_ms(data: &Data) -> Option<i64> {
+pub(crate) fn time_ms(data: &Data) -> Option<i64> {
     let ms = match (
         LogicalValue::from_value(data.schema.as_deref(), &data.value),
         &data.value,

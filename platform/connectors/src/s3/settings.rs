@@ -3,7 +3,7 @@
 use klamm_connect_runtime::names::{NameRule, USE_KAFKA_CONNECT};
 use klamm_connect_runtime::settings::{Setting, Type};
 
-pub const SINK: &[Setting] = &[
+pub(crate) const SINK: &[Setting] = &[
     Setting::required("s3.bucket.name", Type::Text, "The bucket."),
     Setting::new("s3.region", Type::Text, "us-west-2", "The bucket's region."),
     Setting::new(
@@ -273,7 +273,7 @@ pub const SINK: &[Setting] = &[
     .one_of(&["false"]),
 ];
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "s3.elastic.buffer.enable s3.elastic.buffer.init.capacity s3.http.send.expect.continue \
          partitioner.max.open.files max.write.duration.ms shutdown.timeout.ms",

@@ -30,7 +30,7 @@ struct SearchNode {
     prefix: String,
 }
 
-pub struct SearchCluster {
+pub(crate) struct SearchCluster {
     /// At least one. The first gets the next request.
     nodes: Vec<SearchNode>,
     compresses: bool,
@@ -39,7 +39,7 @@ pub struct SearchCluster {
 impl SearchCluster {
     /// # Errors
     /// [`ConnectError::Config`] for an invalid URL, key store or trust store.
-    pub fn from_settings(settings: &Settings) -> Result<SearchCluster, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<SearchCluster, ConnectError> {
         let limit = |name| {
             Some(settings.millis(name))
                 .filter(|time| !time.is_zero())
@@ -96,7 +96,7 @@ impl SearchCluster {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`].
-    pub async fn request(
+    pub(crate) async fn request(
         &mut self,
         method: Method,
         path: &str,
@@ -118,12 +118,12 @@ impl SearchCluster {
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`]: the server may have handled it, or may do so later.
-    pub async fn bulk(&mut self, path: &str, body: Vec<u8>) -> Result<(u16, String), ConnectError> {
+    pub(crate) async fn bulk(&mut self, path: &str, body: Vec<u8>) -> Result<(u16, String), ConnectError> {
         self.send(Method::POST, path, "application/x-ndjson", body.into())
             .await
     }
 
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
@@ -161,7 +161,7 @@ impl SearchCluster {
 ///
 /// # Errors
 /// [`ConnectError::Config`], which quotes no URL: it may have a password.
-pub fn urls(list: &str) -> Result<Vec<Url>, ConnectError> {
+pub(crate) fn urls(list: &str) -> Result<Vec<Url>, ConnectError> {
     let url = |text: &str| {
         // Only a password behind a scheme is recognised, and so hidden from people.
         let scheme = match (text.contains("://"), text.contains('@')) {

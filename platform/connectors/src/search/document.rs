@@ -17,7 +17,7 @@ const INFINITY_MS: i128 = 9_223_372_036_825_200_000;
 
 /// How maps are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum MapFormat {
+pub(crate) enum MapFormat {
     /// An object if the keys are text, and otherwise as [`MapFormat::Entries`].
     Compact,
     /// `[{"key": K, "value": V}]`.
@@ -27,7 +27,7 @@ pub enum MapFormat {
 }
 
 /// Writes the documents for one index.
-pub struct DocumentWriter<'a> {
+pub(crate) struct DocumentWriter<'a> {
     mapping: &'a Mapping,
     maps: MapFormat,
     json: JsonConverter,
@@ -37,7 +37,7 @@ pub struct DocumentWriter<'a> {
 }
 
 impl<'a> DocumentWriter<'a> {
-    pub fn new(mapping: &'a Mapping, maps: MapFormat) -> DocumentWriter<'a> {
+    pub(crate) fn new(mapping: &'a Mapping, maps: MapFormat) -> DocumentWriter<'a> {
         DocumentWriter {
             mapping,
             maps,
@@ -51,7 +51,7 @@ impl<'a> DocumentWriter<'a> {
     ///
     /// # Errors
     /// If the value is no object, or does not fit its schema.
-    pub fn document(&mut self, data: &Data) -> Result<Vec<u8>, RecordFault> {
+    pub(crate) fn document(&mut self, data: &Data) -> Result<Vec<u8>, RecordFault> {
         self.path.clear();
         self.out.clear();
         if let Value::String(json) = &data.value {

@@ -23,13 +23,13 @@ const MAPPING_TTL: Duration = Duration::from_secs(5);
 const TEMPLATE_PRIORITY: u32 = 200;
 
 #[derive(Default)]
-pub struct IndexCache {
+pub(crate) struct IndexCache {
     /// By name, and by whether the records had a schema. With the time of reading.
     cached: BTreeMap<(String, bool), (Instant, Arc<Mapping>)>,
 }
 
 /// An index, and the schema of a record for it.
-pub struct IndexSpec<'a> {
+pub(crate) struct IndexSpec<'a> {
     pub name: &'a str,
     pub schema: Option<&'a Schema>,
     pub ignores_schema: bool,
@@ -40,7 +40,7 @@ impl IndexCache {
     ///
     /// # Errors
     /// Those of the server; [`ConnectError::Config`] if the index is missing and must not be created.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         &mut self,
         cluster: &mut SearchCluster,
         options: &SearchOptions,

@@ -11,11 +11,12 @@ use serde_json::{Map, Value as Json, json};
 use crate::sinks::row::LogicalValue;
 
 /// Debezium's timestamps that are text already.
-pub const TEXT_TIMESTAMPS: [&str; 2] = ["io.debezium.time.ZonedTimestamp", "io.debezium.time.IsoTimestamp"];
+pub(crate) const TEXT_TIMESTAMPS: [&str; 2] =
+    ["io.debezium.time.ZonedTimestamp", "io.debezium.time.IsoTimestamp"];
 
 /// The form in which a field takes a date, a time or a decimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldFormat {
+pub(crate) enum FieldFormat {
     /// The field is text, or is not mapped yet.
     Any,
     /// A `date` that reads ISO 8601.
@@ -30,7 +31,7 @@ pub enum FieldFormat {
 
 /// What the sink knows about the mapping of an index.
 #[derive(Debug, Default)]
-pub struct Mapping {
+pub(crate) struct Mapping {
     /// By the field's path, with dots.
     forms: BTreeMap<String, FieldFormat>,
     is_hidden: bool,
@@ -40,7 +41,7 @@ pub struct Mapping {
 
 impl Mapping {
     /// For a user who may not read the mapping. Numbers fit whatever the Java connectors have made.
-    pub fn hidden() -> Mapping {
+    pub(crate) fn hidden() -> Mapping {
         Mapping {
             is_hidden: true,
             ..Mapping::default()
@@ -49,7 +50,7 @@ impl Mapping {
 
     /// Reads the response to `GET /NAME/_mapping`. Of the indices of an alias or a data stream, the one with the highest
     /// name counts, since rollovers number them.
-    pub fn from_response(response: &Json) -> Mapping {
+    pub(crate) fn from_response(response: &Json) -> Mapping {
         let newest = response
             .as_object()
             .into_iter()
@@ -84,7 +85,7 @@ impl Mapping {
         }
     }
 
-    pub fn form(&self, path: &str) -> FieldFormat {
+    pub(crate) fn form(&self, path: &str) -> FieldFormat {
         let unmapped = if self.is_hidden {
             FieldFormat::Number
         } else {
@@ -95,7 +96,7 @@ impl Mapping {
 }
 
 /// The mapping for values of a schema.
-pub fn mapping_of(schema: &Schema, has_compact_maps: bool) -> Json {
+pub(crate) fn mapping_of(schema: &Schema, has_compact_maps: bool) -> Json {
     let inner = |schema| mapping_of(schema, has_compact_maps);
     let is_time = LogicalValue::from_value(Some(schema), &Value::Int(0)).is_some();
     let kind = match &schema.kind {

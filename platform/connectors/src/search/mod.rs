@@ -12,7 +12,7 @@ mod operation;
 mod options;
 mod queue;
 mod responses;
-pub mod settings;
+pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -52,7 +52,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const ATTEMPTS: u32 = 5;
 
 /// A sink task that writes documents to Elasticsearch or OpenSearch.
-pub struct Search {
+pub(crate) struct Search {
     cluster: SearchCluster,
     options: SearchOptions,
     indices: IndexCache,

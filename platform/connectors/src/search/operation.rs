@@ -18,7 +18,7 @@ const ID_BYTES_MAX: usize = 512;
 const TIMESTAMP: &str = "@timestamp";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Replaces the document.
     Index,
     /// Appends to a data stream, unless that has the id.
@@ -30,7 +30,7 @@ pub enum Action {
 
 /// The external version of a write. The server refuses it unless the document has a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
+pub(crate) enum Version {
     None,
     /// The record's offset, or more if the document's version was ahead of that.
     Offset(i64),
@@ -39,7 +39,7 @@ pub enum Version {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub(crate) struct Operation {
     pub action: Action,
     pub id: Option<String>,
     /// The id to take if a data stream has another document under `id`: one from an earlier topic of the same name, or
@@ -56,7 +56,7 @@ impl Operation {
     ///
     /// # Errors
     /// Why the record cannot be written.
-    pub fn from_record(
+    pub(crate) fn from_record(
         record: &Record,
         generation: u64,
         options: &SearchOptions,
@@ -119,12 +119,12 @@ impl Operation {
     }
 
     /// Whether the document's earlier states do not matter after it.
-    pub fn replaces(&self) -> bool {
+    pub(crate) fn replaces(&self) -> bool {
         matches!(self.action, Action::Index | Action::Delete) && !matches!(self.version, Version::External(_))
     }
 
     /// Appends its lines to the body of `POST /INDEX/_bulk`.
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.extend(match self.action {
             Action::Index => &b"{\"index\":{"[..],
             Action::Create => b"{\"create\":{",

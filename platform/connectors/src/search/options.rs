@@ -12,7 +12,7 @@ const INDEX_BYTES_MAX: usize = 255;
 const NAMESPACE_BYTES_MAX: usize = 100;
 
 /// The settings with entries of the form `TOPIC:NAME`.
-pub const NAME_LISTS: [&str; 3] = [
+pub(crate) const NAME_LISTS: [&str; 3] = [
     "topic.index.map",
     "topic.to.external.resource.mapping",
     "topic.to.existing.resource.mapping",
@@ -20,7 +20,7 @@ pub const NAME_LISTS: [&str; 3] = [
 
 /// Where a document's id comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdStrategy {
+pub(crate) enum IdStrategy {
     Key,
     /// `TOPIC+PARTITION+OFFSET`.
     Position,
@@ -29,7 +29,7 @@ pub enum IdStrategy {
 }
 
 /// What chooses a document's shard.
-pub enum Routing {
+pub(crate) enum Routing {
     Id,
     Key,
     /// The field at this JSON pointer.
@@ -38,14 +38,14 @@ pub enum Routing {
 
 /// What a tombstone does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Tombstones {
+pub(crate) enum Tombstones {
     Ignore,
     Delete,
     Fail,
 }
 
 /// How a Java connector names its data streams, and finds a document's time.
-pub enum DataStream {
+pub(crate) enum DataStream {
     Confluent {
         /// `TYPE-DATASET-`.
         prefix: String,
@@ -62,7 +62,7 @@ pub enum DataStream {
 
 /// Why a record is not written. Each kind has its own setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecordFault {
+pub(crate) enum RecordFault {
     /// It has no value, and that is not allowed.
     Tombstone,
     /// It cannot become a document with an id.
@@ -74,7 +74,7 @@ pub enum RecordFault {
 }
 
 impl RecordFault {
-    pub fn reason(&self) -> &str {
+    pub(crate) fn reason(&self) -> &str {
         match self {
             RecordFault::Tombstone => {
                 "a tombstone has no document; set behavior.on.null.values to delete or ignore"
@@ -88,7 +88,7 @@ impl RecordFault {
 
 /// What happens to a record with a [`RecordFault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behavior {
+pub(crate) enum Behavior {
     Ignore,
     Warn,
     /// `errors.tolerance` decides.
@@ -97,7 +97,7 @@ pub enum Behavior {
     Stop,
 }
 
-pub struct SearchOptions {
+pub(crate) struct SearchOptions {
     /// Indices by topic.
     names: BTreeMap<String, String>,
     /// Whether every topic is mapped to something that the sink must not create.
@@ -124,7 +124,7 @@ pub struct SearchOptions {
 impl SearchOptions {
     /// # Errors
     /// [`ConnectError::Config`] for settings that contradict each other.
-    pub fn from_settings(settings: &Settings) -> Result<SearchOptions, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<SearchOptions, ConnectError> {
         let word = |name: &str| own(settings, name).to_ascii_lowercase();
         let is = |name: &str, value: &str| word(name) == value;
         let is_given = |name: &str| settings.given().contains_key(name);
@@ -213,18 +213,18 @@ impl SearchOptions {
         }
     }
 
-    pub fn ids(&self, topic: &str) -> IdStrategy {
+    pub(crate) fn ids(&self, topic: &str) -> IdStrategy {
         match self.ignores_keys || self.topics_without_keys.iter().any(|known| known == topic) {
             true => self.ids_without_keys,
             false => IdStrategy::Key,
         }
     }
 
-    pub fn ignores_schema(&self, topic: &str) -> bool {
+    pub(crate) fn ignores_schema(&self, topic: &str) -> bool {
         self.ignores_schemas || self.topics_without_schemas.iter().any(|known| known == topic)
     }
 
-    pub fn behavior(&self, fault: &RecordFault) -> Behavior {
+    pub(crate) fn behavior(&self, fault: &RecordFault) -> Behavior {
         match fault {
             RecordFault::Tombstone => self.on_tombstone,
             RecordFault::Invalid(_) => self.on_invalid,
@@ -233,7 +233,7 @@ impl SearchOptions {
         }
     }
 
-    pub fn ends_task(&self, fault: &RecordFault) -> bool {
+    pub(crate) fn ends_task(&self, fault: &RecordFault) -> bool {
         match self.behavior(fault) {
             Behavior::Ignore | Behavior::Warn => false,
             Behavior::Report => !self.is_tolerant,
@@ -245,7 +245,7 @@ impl SearchOptions {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if it has none, or a name that the server would take for several indices.
-    pub fn index(&self, topic: &str) -> Result<String, ConnectError> {
+    pub(crate) fn index(&self, topic: &str) -> Result<String, ConnectError> {
         let name = match (self.names.get(topic), &self.stream) {
             (Some(name), _) => name.clone(),
             (None, _) if self.must_exist => {
@@ -279,7 +279,7 @@ impl SearchOptions {
 }
 
 /// The value of a setting; empty if only another Java connector has it.
-pub fn own<'a>(settings: &'a Settings, name: &str) -> &'a str {
+pub(crate) fn own<'a>(settings: &'a Settings, name: &str) -> &'a str {
     if settings.knows(name) {
         settings.text(name)
     } else {
@@ -295,7 +295,7 @@ fn owned(list: &str) -> Vec<String> {
 ///
 /// # Errors
 /// [`ConnectError::Config`].
-pub fn names_of(setting: &str, list: &str) -> Result<BTreeMap<String, String>, ConnectError> {
+pub(crate) fn names_of(setting: &str, list: &str) -> Result<BTreeMap<String, String>, ConnectError> {
     let mut names = BTreeMap::new();
     for entry in items(list) {
         let (topic, name) = entry.split_once(':').unwrap_or_default();

@@ -47,7 +47,7 @@ impl Item {
 }
 
 /// A bulk request.
-pub struct Request {
+pub(crate) struct Request {
     /// Its items, by their positions in the queue.
     pub positions: Vec<usize>,
     pub body: Vec<u8>,
@@ -55,7 +55,7 @@ pub struct Request {
 
 /// The effect of one bulk request on the queue.
 #[derive(Debug, Default)]
-pub struct BulkProgress {
+pub(crate) struct BulkProgress {
     /// Whether any item has left the queue.
     pub has_advanced: bool,
     /// Why an item has to wait for the server.
@@ -63,7 +63,7 @@ pub struct BulkProgress {
 }
 
 /// The operations for one index, in the order of their records.
-pub struct BulkQueue {
+pub(crate) struct BulkQueue {
     items: Vec<Item>,
     /// No item before this one waits.
     first: usize,
@@ -73,7 +73,7 @@ pub struct BulkQueue {
 
 impl BulkQueue {
     /// Takes each operation beside the index of its record.
-    pub fn new(operations: Vec<(usize, Operation)>) -> BulkQueue {
+    pub(crate) fn new(operations: Vec<(usize, Operation)>) -> BulkQueue {
         let mut items: Vec<Item> = Vec::with_capacity(operations.len());
         let mut last = BTreeMap::new();
         for (position, (record, operation)) in operations.into_iter().enumerate() {
@@ -97,12 +97,12 @@ impl BulkQueue {
         }
     }
 
-    pub fn operation(&self, position: usize) -> &Operation {
+    pub(crate) fn operation(&self, position: usize) -> &Operation {
         &self.items[position].operation
     }
 
     /// The next request, with at least one item whatever its size; `None` when all are done or refused.
-    pub fn request(&mut self, items_max: usize, bytes_max: usize) -> Option<Request> {
+    pub(crate) fn request(&mut self, items_max: usize, bytes_max: usize) -> Option<Request> {
         self.first += self.items[self.first..].iter().position(Item::waits)?;
         let (mut positions, mut body) = (Vec::new(), Vec::new());
         for (position, item) in self.items.iter().enumerate().skip(self.first) {
@@ -133,7 +133,7 @@ impl BulkQueue {
     ///
     /// # Errors
     /// [`ConnectError::Refused`] for a response that ends the task.
-    pub fn apply_outcomes(
+    pub(crate) fn apply_outcomes(
         &mut self,
         positions: &[usize],
         outcomes: Vec<ItemOutcome>,
@@ -208,14 +208,14 @@ impl BulkQueue {
 
 /// How many bytes a request may have. An overloaded server gets smaller requests.
 #[derive(Clone, Copy, Debug)]
-pub struct RequestSizeLimit {
+pub(crate) struct RequestSizeLimit {
     pub bytes_max: usize,
     /// From the settings, or from what the server has refused as too large.
     ceiling: usize,
 }
 
 impl RequestSizeLimit {
-    pub fn new(ceiling: usize) -> RequestSizeLimit {
+    pub(crate) fn new(ceiling: usize) -> RequestSizeLimit {
         RequestSizeLimit {
             bytes_max: ceiling,
             ceiling,
@@ -223,18 +223,18 @@ impl RequestSizeLimit {
     }
 
     /// Lowers the limit after a request of this size has failed as a whole.
-    pub fn shrink(&mut self, bytes: usize) {
+    pub(crate) fn shrink(&mut self, bytes: usize) {
         self.bytes_max = self.bytes_max.min(bytes / 2).max(1);
     }
 
     /// Lowers the ceiling after the server has refused a request of this size as too large.
-    pub fn limit(&mut self, bytes: usize) {
+    pub(crate) fn limit(&mut self, bytes: usize) {
         self.shrink(bytes);
         self.ceiling = self.ceiling.min(bytes / 2).max(1);
     }
 
     /// Raises the limit after the server has responded to a request of this size.
-    pub fn grow(&mut self, bytes: usize) {
+    pub(crate) fn grow(&mut self, bytes: usize) {
         self.bytes_max = self.bytes_max.max(bytes.saturating_mul(2)).min(self.ceiling);
     }
 }

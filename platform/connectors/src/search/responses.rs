@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 /// The `filter_path` for the parts of a bulk response that this module reads.
-pub const FILTER: &str = "error,items.*.status,items.*._index,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
+pub(crate) const FILTER: &str = "error,items.*.status,items.*._index,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
 
 /// Errors about one document. They include all that Confluent's sink counts as such.
 const MALFORMED: [&str; 8] = [
@@ -44,7 +44,7 @@ const SETTING_ERRORS: [&str; 4] = [
 
 /// The response for one item.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ItemOutcome {
+pub(crate) enum ItemOutcome {
     Written,
     /// The document has the same or a higher version, or exists in a data stream.
     Conflict {
@@ -62,7 +62,7 @@ pub enum ItemOutcome {
 
 /// The response to a bulk request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum BulkResponse {
+pub(crate) enum BulkResponse {
     /// One for each item, in order.
     Items(Vec<ItemOutcome>),
     /// The request has more bytes than the server takes.
@@ -89,7 +89,7 @@ struct Item {
 ///
 /// # Errors
 /// As [`refusal`], and if the response does not account for each item.
-pub fn bulk(status: u16, body: &str, count: usize) -> Result<BulkResponse, ConnectError> {
+pub(crate) fn bulk(status: u16, body: &str, count: usize) -> Result<BulkResponse, ConnectError> {
     if status != 200 {
         let (error, reason) = (error_of(body), refusal(status, body));
         return match status {
@@ -151,7 +151,7 @@ fn is_passing(status: u16, error: &Json) -> bool {
 }
 
 /// The error for a request that has failed as a whole: [`ConnectError::Unavailable`] or [`ConnectError::Refused`].
-pub fn refusal(status: u16, body: &str) -> ConnectError {
+pub(crate) fn refusal(status: u16, body: &str) -> ConnectError {
     let error = error_of(body);
     match is_passing(status, &error) {
         true => ConnectError::Unavailable(error_text(status, &error)),
@@ -161,7 +161,7 @@ pub fn refusal(status: u16, body: &str) -> ConnectError {
 }
 
 /// Whether a request has failed because another task was first to create something.
-pub fn exists_already(body: &str) -> bool {
+pub(crate) fn exists_already(body: &str) -> bool {
     kind(&error_of(body)) == "resource_already_exists_exception"
 }
 
@@ -169,7 +169,7 @@ pub fn exists_already(body: &str) -> bool {
 ///
 /// # Errors
 /// If the login is refused, or the server is unavailable or too old.
-pub fn check_server(status: u16, body: &str) -> Result<(), ConnectError> {
+pub(crate) fn check_server(status: u16, body: &str) -> Result<(), ConnectError> {
     // A user who may write need not be allowed to see this.
     if !matches!(status, 200 | 403 | 404) {
         return Err(refusal(status, body));

@@ -39,7 +39,7 @@ const INDEX_MAP: Setting = list(
 );
 
 /// The settings of all Java connectors.
-pub const COMMON: &[Setting] = &[
+pub(crate) const COMMON: &[Setting] = &[
     Setting::required(
         "connection.url",
         Type::List,
@@ -98,7 +98,7 @@ pub const COMMON: &[Setting] = &[
 ];
 
 /// Confluent's other settings.
-pub const CONFLUENT: &[Setting] = &[
+pub(crate) const CONFLUENT: &[Setting] = &[
     choice("write.method", &["insert", "upsert"], WRITE_METHOD),
     choice(
         "behavior.on.null.values",
@@ -169,7 +169,7 @@ pub const CONFLUENT: &[Setting] = &[
 ];
 
 /// Aiven's other settings.
-pub const AIVEN: &[Setting] = &[
+pub(crate) const AIVEN: &[Setting] = &[
     choice("index.write.method", &["insert", "upsert"], WRITE_METHOD),
     choice(
         "behavior.on.null.values",
@@ -235,7 +235,7 @@ pub const AIVEN: &[Setting] = &[
 ];
 
 /// The other settings of Aiven's class for Elasticsearch.
-pub const AIVEN_ELASTICSEARCH: &[Setting] = &[
+pub(crate) const AIVEN_ELASTICSEARCH: &[Setting] = &[
     choice(
         "behavior.on.null.values",
         &["ignore", "fail", "delete"],
@@ -253,7 +253,7 @@ const BY_CONTENT: &str = "a file's format is recognised by its content";
 const TLS_VERSIONS: &str = "TLS 1.2 and 1.3 are offered, unless ssl.enabled.protocols names one";
 
 /// The names of all Java connectors that are no settings here.
-pub const COMMON_NAMES: &[NameRule] = &[
+pub(crate) const COMMON_NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "type.name",
         "the servers have no mapping types since Elasticsearch 7",
@@ -269,7 +269,7 @@ pub const COMMON_NAMES: &[NameRule] = &[
 ];
 
 /// Confluent's other names.
-pub const CONFLUENT_NAMES: &[NameRule] = &[
+pub(crate) const CONFLUENT_NAMES: &[NameRule] = &[
     NameRule::served(
         "elastic.https.ssl.key.password elastic.https.ssl.keystore.key elastic.https.ssl.keystore.certificate.chain \
          elastic.https.ssl.truststore.certificates elastic.https.ssl.enabled.protocols elastic.https.ssl.cipher.suites \
@@ -324,7 +324,7 @@ pub const CONFLUENT_NAMES: &[NameRule] = &[
 ];
 
 /// Aiven's other names.
-pub const AIVEN_NAMES: &[NameRule] = &[
+pub(crate) const AIVEN_NAMES: &[NameRule] = &[
     NameRule::served(
         "connection.ssl.key.password connection.ssl.enabled.protocols connection.ssl.cipher.suites \
          connection.ssl.endpoint.identification.algorithm",
@@ -341,7 +341,7 @@ pub const AIVEN_NAMES: &[NameRule] = &[
 ];
 
 /// Aiven's class for Elasticsearch takes TLS from the JVM's options. Here it has the settings of its class for OpenSearch.
-pub const AIVEN_ELASTICSEARCH_NAMES: &[NameRule] = &[NameRule::served("connection.ssl.*")];
+pub(crate) const AIVEN_ELASTICSEARCH_NAMES: &[NameRule] = &[NameRule::served("connection.ssl.*")];
 
 #[cfg(test)]
 mod tests {

@@ -13,10 +13,10 @@ use klamm_connect_runtime::settings::{RawConfig, Setting, Type};
 
 use super::row::{LogicalValue, zoned_ns};
 
-pub const SETTING: &str = "klamm.widen.columns";
+pub(crate) const SETTING: &str = "klamm.widen.columns";
 
 /// The declaration of [`SETTING`].
-pub const DECLARATION: Setting = Setting::new(
+pub(crate) const DECLARATION: Setting = Setting::new(
     SETTING,
     Type::Text,
     "",
@@ -26,7 +26,7 @@ pub const DECLARATION: Setting = Setting::new(
 
 /// Whether the settings let a sink alter columns. By default it does so only in place of stopping: a connector that
 /// tolerates errors may rely on its table to refuse rows.
-pub fn may_widen(config: &RawConfig, evolves: bool) -> bool {
+pub(crate) fn may_widen(config: &RawConfig, evolves: bool) -> bool {
     let has = |name: &str, value: &str| {
         let given = config.get(name);
         given.is_some_and(|given| given.trim().eq_ignore_ascii_case(value))
@@ -36,7 +36,7 @@ pub fn may_widen(config: &RawConfig, evolves: bool) -> bool {
 
 /// The type that a column of numbers needs for a value. Each holds the values of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NumberType {
+pub(crate) enum NumberType {
     /// A signed integer of 64 bits.
     BigInteger,
     Decimal {
@@ -47,7 +47,7 @@ pub enum NumberType {
 
 impl NumberType {
     /// The type to which an integer column has to change for a value that it refuses; `None` if no type holds both.
-    pub fn after_integer(bits: usize, data: &Data) -> Option<NumberType> {
+    pub(crate) fn after_integer(bits: usize, data: &Data) -> Option<NumberType> {
         match &data.value {
             Value::Int(_) => (bits < 64).then_some(NumberType::BigInteger),
             // A double has 53 bits for its digits.
@@ -57,7 +57,7 @@ impl NumberType {
     }
 
     /// The same for a decimal column.
-    pub fn after_decimal(scale: usize, data: &Data) -> Option<NumberType> {
+    pub(crate) fn after_decimal(scale: usize, data: &Data) -> Option<NumberType> {
         let LogicalValue::Decimal(text) = LogicalValue::from_value(data.schema.as_deref(), &data.value)?
         else {
             return None;
@@ -70,7 +70,7 @@ impl NumberType {
 }
 
 /// Whether a column of floats would round this double or decimal.
-pub fn rounds_as_float(is_double: bool, data: &Data) -> bool {
+pub(crate) fn rounds_as_float(is_double: bool, data: &Data) -> bool {
     let printed = |number: f64| {
         if is_double {
             number.to_string()
@@ -99,7 +99,7 @@ pub fn rounds_as_float(is_double: bool, data: &Data) -> bool {
 
 /// Whether a column of numbers would read this text as a number that is written otherwise, as it does with `007`. The source's
 /// column holds text then, and two of its keys may become one.
-pub fn is_misread_as_number(data: &Data) -> bool {
+pub(crate) fn is_misread_as_number(data: &Data) -> bool {
     let Value::String(text) = &data.value else {
         return false;
     };
@@ -110,12 +110,12 @@ pub fn is_misread_as_number(data: &Data) -> bool {
 }
 
 /// The same for a column of booleans, and a text such as `no`.
-pub fn is_misread_as_boolean(data: &Data) -> bool {
+pub(crate) fn is_misread_as_boolean(data: &Data) -> bool {
     matches!(&data.value, Value::String(text) if !matches!(&**text, "true" | "false" | "t" | "f" | "1" | "0"))
 }
 
 /// Whether a column of times with this unit would cut a value off.
-pub fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
+pub(crate) fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
     let ns = match (
         LogicalValue::from_value(data.schema.as_deref(), &data.value),
         &data.value,
@@ -128,7 +128,7 @@ pub fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
 }
 
 /// The warning about a column that rounds.
-pub fn rounding_warning(table: &str, column: &str) -> String {
+pub(crate) fn rounding_warning(table: &str, column: &str) -> String {
     format!(
         "the column {column} of {table} keeps fewer digits than the source sends. Give it the source's type"
     )
@@ -136,7 +136,7 @@ pub fn rounding_warning(table: &str, column: &str) -> String {
 
 /// Why a sink has not altered a column that refuses a captured row.
 #[derive(Clone, Debug)]
-pub enum WideningFailure {
+pub(crate) enum WideningFailure {
     /// The settings forbid it.
     Settings,
     /// No wider type holds the old values and the new one.
@@ -147,7 +147,7 @@ pub enum WideningFailure {
 
 impl WideningFailure {
     /// The column and the remedy.
-    pub fn describe(&self, table: &str, column: &str) -> String {
+    pub(crate) fn describe(&self, table: &str, column: &str) -> String {
         match self {
             WideningFailure::Settings => format!(
                 "the column {column} of {table} has refused a row of its source. Alter it, or set {SETTING}=true"
@@ -166,7 +166,7 @@ impl WideningFailure {
 
 /// The error for a captured row that its table refuses. The `remedies` are also warnings, since `errors.tolerance` may let
 /// the task go on.
-pub fn refusal(task: &mut dyn SinkTask, mut reason: String, remedies: &[String]) -> ConnectError {
+pub(crate) fn refusal(task: &mut dyn SinkTask, mut reason: String, remedies: &[String]) -> ConnectError {
     for remedy in remedies {
         task.warn_of_difference(remedy);
         reason = format!("{reason}; {remedy}");
@@ -175,7 +175,7 @@ pub fn refusal(task: &mut dyn SinkTask, mut reason: String, remedies: &[String])
 }
 
 /// The error for a captured text that a column would change.
-pub fn misreading(task: &mut dyn SinkTask, table: &str, column: &str) -> ConnectError {
+pub(crate) fn misreading(task: &mut dyn SinkTask, table: &str, column: &str) -> ConnectError {
     let reason = format!("the field {column} has a text that its column would change");
     refusal(
         task,

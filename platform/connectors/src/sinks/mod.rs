@@ -1,12 +1,12 @@
 //! What the sinks share: records as rows, the evolution of their tables, and the checks of their settings.
 
-pub mod evolution;
-pub mod record_origin;
+pub(crate) mod evolution;
+pub(crate) mod record_origin;
 mod review;
-pub mod row;
-pub mod standalone;
+pub(crate) mod row;
+pub(crate) mod standalone;
 
-pub use self::review::review_value;
+pub(crate) use self::review::review_value;
 
 /// Settings from `NAME=VALUE NAME=VALUE`.
 #[cfg(test)]

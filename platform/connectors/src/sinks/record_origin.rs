@@ -4,7 +4,7 @@ use klamm_connect_runtime::data::{Data, Record};
 
 /// Where records come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordOrigin {
+pub(crate) enum RecordOrigin {
     Application,
     /// Change capture that may lack the rows that a cascade has changed, as from MySQL.
     Capture,
@@ -14,7 +14,7 @@ pub enum RecordOrigin {
 
 impl RecordOrigin {
     /// `connector` is the `source.connector` of the topic's change events, if the task has seen any.
-    pub fn of(records: &[Record], connector: Option<&str>) -> RecordOrigin {
+    pub(crate) fn of(records: &[Record], connector: Option<&str>) -> RecordOrigin {
         // Events that were unwrapped in the source keep the names of their schemas: PREFIX.SCHEMA.TABLE.Key and .Value.
         let is_named = |data: &Data, end: &str| {
             let name = data.schema.as_ref().and_then(|schema| schema.name.as_deref());

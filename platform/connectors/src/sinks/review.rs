@@ -5,7 +5,7 @@ use klamm_connect_runtime::names::{ConfigFinding, SupportLevel};
 use klamm_connect_runtime::settings::RawConfig;
 
 /// Refuses the value of a setting if `read` does. A value with a placeholder is read when the task starts.
-pub fn review_value<T>(
+pub(crate) fn review_value<T>(
     raw_config: &RawConfig,
     name: &str,
     read: impl Fn(&str) -> Result<T, ConnectError>,

@@ -9,23 +9,23 @@ use chrono_tz::Tz;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::convert::json::JsonConverter;
 use klamm_connect_runtime::data::{Data, Kind, Schema, Value, logical};
-pub use klamm_formats::data::logical::VARIABLE_DECIMAL;
+pub(crate) use klamm_formats::data::logical::VARIABLE_DECIMAL;
 use klamm_formats::decimal;
 use klamm_formats::json::free_value;
 use klamm_formats::json::number::{EXACT_DOUBLE_MAX, lossless_double, printed_double};
 
 /// The types of the numbers in fields that the setting `timestamp.fields.list` names.
-pub const LISTED_MICROS: &str = "klamm.MicroTimestamp";
-pub const LISTED_NANOS: &str = "klamm.NanoTimestamp";
+pub(crate) const LISTED_MICROS: &str = "klamm.MicroTimestamp";
+pub(crate) const LISTED_NANOS: &str = "klamm.NanoTimestamp";
 
 /// Names and values in order.
-pub type Row = Vec<(String, Data)>;
+pub(crate) type Row = Vec<(String, Data)>;
 
 /// The fields of a struct, or of a map with text keys.
 ///
 /// # Errors
 /// [`ConnectError::Record`] for anything else.
-pub fn row_of(data: &Data) -> Result<Row, ConnectError> {
+pub(crate) fn row_of(data: &Data) -> Result<Row, ConnectError> {
     match (&data.schema, &data.value) {
         (Some(schema), Value::Struct(values)) => {
             let fields = schema.fields().iter().zip(values);
@@ -68,7 +68,7 @@ pub fn row_of(data: &Data) -> Result<Row, ConnectError> {
 
 /// One value for each name in the rows, from which the type of a new column follows. Without a schema, it is the
 /// number that needs the widest type, and any value rather than null.
-pub fn samples<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<(&'a str, &'a Data)> {
+pub(crate) fn samples<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<(&'a str, &'a Data)> {
     static DOUBLE: Data = Data {
         schema: None,
         value: Value::Float(0.0),
@@ -109,7 +109,7 @@ pub fn samples<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<(&'a str, &'a
 }
 
 /// The schema of an array's items, or of a map's values.
-pub fn inner(schema: Option<&Schema>) -> Option<&Schema> {
+pub(crate) fn inner(schema: Option<&Schema>) -> Option<&Schema> {
     match &schema?.kind {
         Kind::Array(inner) | Kind::Map(_, inner) => Some(inner),
         _ => None,
@@ -120,7 +120,7 @@ pub fn inner(schema: Option<&Schema>) -> Option<&Schema> {
 ///
 /// # Errors
 /// If the value does not fit its schema.
-pub fn json_of(schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+pub(crate) fn json_of(schema: Option<&Schema>, value: &Value) -> Result<String, String> {
     let mut json = Vec::new();
     JsonConverter::new(false)
         .with(true, false)
@@ -128,8 +128,8 @@ pub fn json_of(schema: Option<&Schema>, value: &Value) -> Result<String, String>
     String::from_utf8(json).map_err(|error| error.to_string())
 }
 
-pub const SECOND_NS: i128 = 1_000_000_000;
-pub const DAY_NS: i128 = 86_400 * SECOND_NS;
+pub(crate) const SECOND_NS: i128 = 1_000_000_000;
+pub(crate) const DAY_NS: i128 = 86_400 * SECOND_NS;
 
 /// The numbers for the timestamps `infinity` and `-infinity`, in every unit. Debezium also uses the bounds of 64 bits.
 const INFINITY: i64 = 9_223_372_036_825_200_000;
@@ -144,7 +144,7 @@ const SCALE_MAX: u32 = 150_000;
 
 /// The meaning of a value with a logical type of Connect or Debezium.
 #[derive(Clone, Debug, PartialEq)]
-pub enum LogicalValue {
+pub(crate) enum LogicalValue {
     Decimal(String),
     /// Days since 1970.
     Date(i64),
@@ -160,7 +160,7 @@ pub enum LogicalValue {
 
 impl LogicalValue {
     /// `None` for other types.
-    pub fn from_value(schema: Option<&Schema>, value: &Value) -> Option<LogicalValue> {
+    pub(crate) fn from_value(schema: Option<&Schema>, value: &Value) -> Option<LogicalValue> {
         let Some(schema) = schema else {
             return Some(LogicalValue::Decimal(value.as_big_number()?.to_owned()));
         };
@@ -203,7 +203,7 @@ impl LogicalValue {
     }
 
     /// The text that databases read, in UTC and to the microsecond.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         match self {
             LogicalValue::Decimal(text) => text.clone(),
             LogicalValue::Date(days) => dated(i128::from(*days), ""),
@@ -240,12 +240,12 @@ fn clock(ns: i128) -> String {
 }
 
 /// The text form of a logical type of Connect or Debezium, for databases; `None` for other types.
-pub fn logical_text(schema: Option<&Schema>, value: &Value) -> Option<String> {
+pub(crate) fn logical_text(schema: Option<&Schema>, value: &Value) -> Option<String> {
     LogicalValue::from_value(schema, value).map(|logical| logical.text())
 }
 
 /// The shortest text that gives the same float, at the precision of its schema.
-pub fn float_text(schema: Option<&Schema>, number: f64) -> String {
+pub(crate) fn float_text(schema: Option<&Schema>, number: f64) -> String {
     match schema.map(|schema| &schema.kind) {
         _ if number.is_infinite() => format!("{}Infinity", if number < 0.0 { "-" } else { "" }),
         Some(Kind::Float32) if (number as f32).is_finite() => format!("{:?}", number as f32),
@@ -258,7 +258,7 @@ pub fn float_text(schema: Option<&Schema>, number: f64) -> String {
 ///
 /// # Errors
 /// If it is no number, or would have to be rounded.
-pub fn unscaled(schema: Option<&Schema>, value: &Value, scale: i32) -> Result<Bytes, String> {
+pub(crate) fn unscaled(schema: Option<&Schema>, value: &Value, scale: i32) -> Result<Bytes, String> {
     let text = match value {
         Value::Boolean(value) => u8::from(*value).to_string(),
         Value::Int(number) => number.to_string(),
@@ -284,7 +284,7 @@ pub fn unscaled(schema: Option<&Schema>, value: &Value, scale: i32) -> Result<By
 }
 
 /// Reads a time with an offset, as Java's `ZonedDateTime` and PostgreSQL write it.
-pub fn zoned_ns(text: &str) -> Option<i128> {
+pub(crate) fn zoned_ns(text: &str) -> Option<i128> {
     let text = text
         .split('[')
         .next()?
@@ -299,7 +299,7 @@ pub fn zoned_ns(text: &str) -> Option<i128> {
 }
 
 /// How far a zone is ahead of UTC at an instant.
-pub fn offset_ns(zone: Tz, ns: i128) -> i128 {
+pub(crate) fn offset_ns(zone: Tz, ns: i128) -> i128 {
     let seconds = i64::try_from(ns.div_euclid(SECOND_NS)).ok();
     let utc = seconds.and_then(|seconds| DateTime::from_timestamp(seconds, 0));
     let offset = utc.map_or(0, |utc| {
@@ -314,7 +314,7 @@ pub fn offset_ns(zone: Tz, ns: i128) -> i128 {
 ///
 /// # Errors
 /// [`ConnectError::Config`].
-pub fn zone(setting: &str, name: &str) -> Result<Tz, ConnectError> {
+pub(crate) fn zone(setting: &str, name: &str) -> Result<Tz, ConnectError> {
     let zone = if name.is_empty() { "UTC" } else { name };
     let expected = || ConnectError::Config(format!("{setting}: a name such as Europe/Paris is wanted"));
     let mut known = chrono_tz::TZ_VARIANTS.iter().copied();

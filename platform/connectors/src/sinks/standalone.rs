@@ -4,7 +4,7 @@ use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::{Confirmation, SinkTask};
 
 /// A [`SinkTask`] that never loses its partitions, and leaves no record out.
-pub struct StandaloneTask;
+pub(crate) struct StandaloneTask;
 
 impl SinkTask for StandaloneTask {
     fn confirm(&mut self) -> Confirmation<'_> {

@@ -14,7 +14,7 @@ use crate::access::Visitor;
 const SQL_PATH: &str = "/api/v1/sql";
 
 /// Middleware that logs each request that may change something, under its visitor's name.
-pub async fn log_changes(request: Request, next: Next) -> Response {
+pub(crate) async fn log_changes(request: Request, next: Next) -> Response {
     if request.method().is_safe() || request.uri().path().starts_with(SQL_PATH) {
         return next.run(request).await;
     }

@@ -18,7 +18,7 @@ use super::live_brokers::TIMEOUT;
 use crate::access::Visitor;
 use crate::failure::ApiError;
 
-pub async fn show(visitor: Visitor) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn show(visitor: Visitor) -> Result<Json<Value>, ApiError> {
     Ok(Json(visitor.overview.get(overview(&visitor.admin)).await?))
 }
 
@@ -77,7 +77,7 @@ async fn overview(admin: &Admin) -> Result<Value, ApiError> {
     }))
 }
 
-pub fn dir(dir: &DescribeLogDirsResult) -> Value {
+pub(crate) fn dir(dir: &DescribeLogDirsResult) -> Value {
     json!({
         "path": &*dir.log_dir,
         "bytes": dir.total_bytes,
@@ -87,7 +87,7 @@ pub fn dir(dir: &DescribeLogDirsResult) -> Value {
 }
 
 /// The metadata quorum: its leader, and the log end offset of each member.
-pub async fn quorum(visitor: Visitor) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn quorum(visitor: Visitor) -> Result<Json<Value>, ApiError> {
     match visitor.admin.quorum().await? {
         Some(quorum) => Ok(Json(quorum_json(&quorum, &visitor.admin))),
         None => Err(ApiError::missing(
@@ -134,7 +134,7 @@ fn member(one: &ReplicaState, end: Option<i64>, is_broker: bool) -> Value {
 }
 
 /// The log directories of a broker, with these partitions, or all.
-pub async fn log_dirs(
+pub(crate) async fn log_dirs(
     admin: &Admin,
     broker: i32,
     topics: Option<Vec<DescribableLogDirTopic>>,
@@ -147,7 +147,10 @@ pub async fn log_dirs(
 }
 
 /// The size of these partitions on the disks of all brokers, in bytes by topic.
-pub async fn sizes(admin: &Admin, topics: &BTreeMap<Str, Vec<i32>>) -> Result<BTreeMap<Str, i64>, Error> {
+pub(crate) async fn sizes(
+    admin: &Admin,
+    topics: &BTreeMap<Str, Vec<i32>>,
+) -> Result<BTreeMap<Str, i64>, Error> {
     let mut sizes = BTreeMap::new();
     for &broker in admin.cluster().metadata().brokers.keys() {
         let requested = topics.iter().map(|(topic, partitions)| DescribableLogDirTopic {

@@ -12,12 +12,12 @@ use crate::failure::ApiError;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Created {
+pub(crate) struct Created {
     name: String,
     settings: Value,
 }
 
-pub async fn create(
+pub(crate) async fn create(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Json(Created { name, settings }): Json<Created>,

@@ -37,7 +37,7 @@ enum TemporalType {
 
 /// A date, a time of day, or both, which a filter compares.
 #[derive(Clone, Copy)]
-pub struct DateTime {
+pub(crate) struct DateTime {
     pub has_date: bool,
     pub has_time: bool,
     /// Since 1970 in UTC, or since midnight.
@@ -47,7 +47,7 @@ pub struct DateTime {
 impl DateTime {
     /// Reads a [date](WrittenTime::parse_date), a month or a time of day. Missing parts at the end are the earliest, and a
     /// missing zone is UTC.
-    pub fn parse(text: &str) -> Option<DateTime> {
+    pub(crate) fn parse(text: &str) -> Option<DateTime> {
         let (time, has_date) = match text.as_bytes() {
             [_, _, b':', ..] => (WrittenTime::parse_date(&format!("1970-01-01T{text}"))?, false),
             [_, _, _, _, b'-', _, _] => (WrittenTime::parse_date(&format!("{text}-01"))?, true),
@@ -62,13 +62,13 @@ impl DateTime {
 }
 
 /// Reads a time in a request as the commands do. It may be a number or a text. Returns milliseconds since 1970.
-pub fn time_ms(time: &Value) -> Result<i64, ApiError> {
+pub(crate) fn time_ms(time: &Value) -> Result<i64, ApiError> {
     let text = time.as_str().map_or_else(|| time.to_string(), str::to_owned);
     instant_ms(&text, unix_ms()).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 /// The JSON of a registered schema's value, with its dates as text; `None` if it has none.
-pub fn of_schema(codec: &Codec, mut body: &[u8], json: &str) -> Option<String> {
+pub(crate) fn of_schema(codec: &Codec, mut body: &[u8], json: &str) -> Option<String> {
     let Some(messages) = codec.messages() else {
         return replaced(codec.mapping(), codec.mapping().root(), json);
     };
@@ -81,7 +81,7 @@ pub fn of_schema(codec: &Codec, mut body: &[u8], json: &str) -> Option<String> {
 }
 
 /// Like [`of_schema`], for the payload in the envelope of Connect's JsonConverter.
-pub fn of_envelope(converter: &JsonConverter, content: &[u8]) -> Option<String> {
+pub(crate) fn of_envelope(converter: &JsonConverter, content: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(content).ok()?;
     if !text.contains("org.apache.kafka.connect.data.") && !text.contains("io.debezium.time.") {
         return None;

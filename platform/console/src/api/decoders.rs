@@ -10,7 +10,7 @@ const DEPTH_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Decoder {
+pub(crate) enum Decoder {
     /// UTF-8, also with control characters.
     Text,
     Hex,
@@ -26,7 +26,7 @@ pub enum Decoder {
 
 impl Decoder {
     /// `None` if the bytes do not have this format.
-    pub fn text(self, mut bytes: &[u8]) -> Option<String> {
+    pub(crate) fn text(self, mut bytes: &[u8]) -> Option<String> {
         match (self, bytes.len()) {
             (Decoder::Text, _) => Some(String::from_utf8_lossy(bytes).chars().map(visible).collect()),
             (Decoder::Hex, _) => Some(hex(bytes)),
@@ -164,7 +164,7 @@ fn protobuf(mut bytes: &[u8], depth: usize) -> Option<String> {
 }
 
 /// The key and value of a committed offset in `__consumer_offsets`, in JSON; `None` for its other records.
-pub fn committed_offset(mut key: &[u8], value: Option<&[u8]>) -> Option<(String, Option<String>)> {
+pub(crate) fn committed_offset(mut key: &[u8], value: Option<&[u8]>) -> Option<(String, Option<String>)> {
     fn text(bytes: &mut &[u8], is_compact: bool) -> Option<String> {
         let length = match is_compact {
             true => varint(bytes)?.checked_sub(1)?,

@@ -20,7 +20,7 @@ use super::state::ApiState;
 use super::{dates, schemas};
 
 /// The largest key or value that is decoded, in bytes: the decoded form takes many times as much.
-pub const READ_MAX: usize = 1 << 20;
+pub(crate) const READ_MAX: usize = 1 << 20;
 
 /// How long the registry may take to find all schemas. After that, the response has bytes.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const MISSING_MAX: usize = 50;
 
 /// The decoded key and value of a record. Each is `None` unless it names a schema and fits it.
 #[derive(Default)]
-pub struct DecodedRecord {
+pub(crate) struct DecodedRecord {
     pub key: Option<DecodedValue>,
     pub value: Option<DecodedValue>,
     /// The JSON of the key and of the value with their dates and times as text, if they have any.
@@ -42,7 +42,7 @@ pub struct DecodedRecord {
 
 impl DecodedRecord {
     /// Forgets the key and the value that a decoder has replaced; a header may still name their schema.
-    pub fn forget(&mut self, are_replaced: [bool; 2]) {
+    pub(crate) fn forget(&mut self, are_replaced: [bool; 2]) {
         let parts = [&mut self.key, &mut self.value].into_iter().zip(&mut self.dated);
         for ((decoded, dated), _) in parts.zip(are_replaced).filter(|(_, is_replaced)| *is_replaced) {
             (*decoded, *dated) = (None, None);
@@ -51,7 +51,7 @@ impl DecodedRecord {
 }
 
 /// Decodes records with the registry's schemas, if the visitor may see them.
-pub struct SchemaDecoder {
+pub(crate) struct SchemaDecoder {
     shared: ApiState,
     admin: Admin,
     /// The registry, once the visitor's right to it was checked.
@@ -64,7 +64,7 @@ pub struct SchemaDecoder {
 }
 
 impl SchemaDecoder {
-    pub fn new(shared: ApiState, admin: Admin) -> SchemaDecoder {
+    pub(crate) fn new(shared: ApiState, admin: Admin) -> SchemaDecoder {
         SchemaDecoder {
             shared,
             admin,
@@ -76,7 +76,7 @@ impl SchemaDecoder {
         }
     }
 
-    pub async fn record(&mut self, record: &Record) -> DecodedRecord {
+    pub(crate) async fn record(&mut self, record: &Record) -> DecodedRecord {
         let mut meter = ValueMeter::new(value_check());
         let decoded = meter.measure_future(pin!(self.key_and_value(record))).await;
         decoded.unwrap_or_else(|problem| DecodedRecord {

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 /// Text, a number, or else bytes, which are shown in base64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DisplayForm<'a> {
+pub(crate) enum DisplayForm<'a> {
     Text(&'a str),
     /// Four or eight bytes that are not text, as Kafka's serializers write integers.
     Integer(i64),
@@ -15,7 +15,7 @@ pub enum DisplayForm<'a> {
 
 impl DisplayForm<'_> {
     /// The form of a content, or of its beginning if it `is_cut`.
-    pub fn of(content: &[u8], is_cut: bool) -> DisplayForm<'_> {
+    pub(crate) fn of(content: &[u8], is_cut: bool) -> DisplayForm<'_> {
         let text = match std::str::from_utf8(content) {
             Ok(text) => Some(text),
             // The text was cut inside a character.
@@ -48,7 +48,7 @@ struct Envelope<'a> {
 }
 
 /// The payload of a content in Connect's envelope. A row shows only the payload.
-pub fn payload_of(content: &[u8]) -> Option<&str> {
+pub(crate) fn payload_of(content: &[u8]) -> Option<&str> {
     // serde would also take an array of two elements for the struct.
     let object = Some(content).filter(|content| content.trim_ascii_start().starts_with(b"{"))?;
     let envelope: Envelope<'_> = serde_json::from_slice(object).ok()?;

@@ -29,7 +29,7 @@ const FILTER_MAX: usize = 1000;
 const CONDITION: &str = r#"^ *((?:`[^`]*`|[^ =!<>~`"'()\[\]&|])+) *(==?|!=|<=|>=|<|>|~) *("(?:[^"\\]|\\.)*"|'[^']*'|\[\]|[^ "'=<>~()\[&|][^ ()&|]*)( +(?i:and|or) +| *$)"#;
 
 /// Alternatives, each with conditions that all have to hold.
-pub struct Filter(Vec<Vec<Condition>>);
+pub(crate) struct Filter(Vec<Vec<Condition>>);
 
 enum Root {
     Key,
@@ -50,7 +50,7 @@ struct Condition {
 
 impl Filter {
     /// An empty text matches everything.
-    pub fn new(text: &str) -> Result<Filter, ApiError> {
+    pub(crate) fn new(text: &str) -> Result<Filter, ApiError> {
         let wrong = || {
             ApiError::bad_request(
                 "a filter looks like user.id = 7 and name ~ \"ali\", with = != < <= > >= or ~",
@@ -90,7 +90,7 @@ impl Filter {
         Ok(Filter(alternatives))
     }
 
-    pub fn matches_all(&self) -> bool {
+    pub(crate) fn matches_all(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -99,7 +99,7 @@ impl Filter {
     ///
     /// # Errors
     /// If a condition compares a date with something else.
-    pub fn accepts(
+    pub(crate) fn accepts(
         &self,
         contents: [Option<&[u8]>; 2],
         dated: [Option<&[u8]>; 2],

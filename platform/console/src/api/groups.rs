@@ -49,14 +49,14 @@ enum Sort {
 
 /// The parameters of the list besides the page.
 #[derive(Debug, Deserialize)]
-pub struct ListParams {
+pub(crate) struct ListParams {
     #[serde(default)]
     sort: Sort,
     /// Whether to include internal groups. Released versions always did, so that is the default.
     internal: Option<bool>,
 }
 
-pub async fn list(
+pub(crate) async fn list(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Query(page): Query<Page>,
@@ -108,7 +108,7 @@ pub async fn list(
 }
 
 /// The lag of a group in all its partitions, or in those of one topic.
-pub struct LagSum {
+pub(crate) struct LagSum {
     pub topics: BTreeSet<String>,
     pub records: i64,
     has_all_ends: bool,
@@ -126,7 +126,7 @@ impl LagSum {
         }
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.has_all_ends && !self.has_hidden_partitions
     }
 }
@@ -175,7 +175,7 @@ fn is_known(lag: &[PartitionLag]) -> bool {
 }
 
 /// The lag of each group; `None` where the visitor may not see it. The list ends early if the time runs out.
-pub async fn lag_sums(
+pub(crate) async fn lag_sums(
     admin: &Admin,
     markers: &MarkerCache,
     groups: &[GroupListing],
@@ -187,7 +187,7 @@ pub async fn lag_sums(
         if Instant::now() >= last_start {
             break;
         }
-        let all = progress_in_topic(&admin, round, only_topic, TIMEOUTS).await?;
+        let all = progress_in_topic(admin, round, only_topic, TIMEOUTS).await?;
         let marked = markers_behind(admin, markers, all.iter().flatten().collect()).await;
         for progress in all {
             sums.push(
@@ -214,7 +214,7 @@ async fn markers_behind(admin: &Admin, markers: &MarkerCache, groups: Vec<&Group
     markers.within(admin.cluster(), &ranges).await
 }
 
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Path(name): Path<String>,
@@ -222,7 +222,7 @@ pub async fn show(
     let (admin, group) = (&visitor.admin, Str::from(name));
     let described = admin.group(&group).await?;
     let described = described.ok_or_else(|| ApiError::missing(format!("there is no group {group}")))?;
-    let progress = group_progress(&admin, &described, TIMEOUTS).await?;
+    let progress = group_progress(admin, &described, TIMEOUTS).await?;
     let mut readers = BTreeMap::new();
     for member in &described.members {
         for (topic, partitions) in &member.partitions {
@@ -289,7 +289,7 @@ fn queue_json(queue: &QueueStatus) -> Value {
 }
 
 /// Groups with committed offsets or assigned partitions in a topic.
-pub async fn of_topic(
+pub(crate) async fn of_topic(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Path(name): Path<String>,
@@ -314,7 +314,7 @@ pub async fn of_topic(
 /// A new position for a group: exactly one of the first three, for one partition, one topic, or all that it has read.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Reset {
+pub(crate) struct Reset {
     to: Option<String>,
     to_offset: Option<i64>,
     to_time: Option<Value>,
@@ -338,7 +338,7 @@ impl Reset {
 }
 
 /// The result that a reset would have.
-pub async fn plan_reset(
+pub(crate) async fn plan_reset(
     visitor: Visitor,
     Path(name): Path<String>,
     Query(reset): Query<Reset>,
@@ -348,7 +348,7 @@ pub async fn plan_reset(
     Ok(reset_json(&before, &after))
 }
 
-pub async fn reset(
+pub(crate) async fn reset(
     visitor: Visitor,
     Path(name): Path<String>,
     Json(reset): Json<Reset>,
@@ -429,7 +429,7 @@ fn reset_json(before: &Offsets, after: &Offsets) -> Json<Value> {
     Json(json!({ "partitions": rows.collect::<Vec<_>>() }))
 }
 
-pub async fn delete(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn delete(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
     visitor.admin.delete_group(&name.as_str().into()).await?;
     Ok(Json(json!({ "group": name })))
 }

@@ -17,7 +17,7 @@ const LOOKED_UP_MAX: usize = 500;
 type Topics = BTreeMap<Str, Arc<TopicMetadata>>;
 
 /// The brokers that are registered or hold replicas, and are not `active`.
-pub async fn gone(admin: &Admin, topics: &Topics, active: &BTreeSet<i32>) -> Vec<Value> {
+pub(crate) async fn gone(admin: &Admin, topics: &Topics, active: &BTreeSet<i32>) -> Vec<Value> {
     let partitions = topics.values().flat_map(|topic| topic.partitions.values());
     let holders: BTreeSet<i32> = partitions.flat_map(|one| one.replicas.iter().copied()).collect();
     let mut all: BTreeMap<i32, Option<String>> = holders.into_iter().map(|id| (id, None)).collect_map();
@@ -37,7 +37,7 @@ pub async fn gone(admin: &Admin, topics: &Topics, active: &BTreeSet<i32>) -> Vec
 
 /// The unhealthy partitions, each counted once, in its worst state. Those of internal topics are counted separately, as
 /// the number of partitions leaves them out. Where `min.insync.replicas` is unknown, a partition counts as behind.
-pub async fn partitions(admin: &Admin, topics: &Topics) -> Value {
+pub(crate) async fn partitions(admin: &Admin, topics: &Topics) -> Value {
     let is_behind = |one: &PartitionMetadata| one.isr.len() < one.replicas.len();
     let mut behind: Vec<&Str> = Vec::new();
     for (name, topic) in topics {
@@ -71,7 +71,7 @@ pub async fn partitions(admin: &Admin, topics: &Topics) -> Value {
 }
 
 /// The topics that have a partition with one replica, the internal ones last. A single broker cannot have more.
-pub fn unreplicated(topics: &Topics, brokers: usize) -> Value {
+pub(crate) fn unreplicated(topics: &Topics, brokers: usize) -> Value {
     let is_single = |topic: &TopicMetadata| topic.partitions.values().any(|one| one.replicas.len() == 1);
     let found = topics.iter().filter(|(_, topic)| brokers > 1 && is_single(topic));
     let mut found: Vec<_> = found.collect();

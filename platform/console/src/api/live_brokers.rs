@@ -16,20 +16,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long a broker may take to respond to the liveness check.
-pub const TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The leaders of this topic's partitions coordinate the groups.
 const OFFSETS_TOPIC: Str = Str::from_static("__consumer_offsets");
 
 /// A visitor's cluster, without the brokers that do not respond.
-pub struct LiveBrokers<'a> {
+pub(crate) struct LiveBrokers<'a> {
     pub admin: &'a Admin,
     responsive: BTreeSet<i32>,
     has_unresponsive: bool,
 }
 
 impl<'a> LiveBrokers<'a> {
-    pub async fn of(admin: &'a Admin) -> Result<LiveBrokers<'a>, Error> {
+    pub(crate) async fn of(admin: &'a Admin) -> Result<LiveBrokers<'a>, Error> {
         let metadata = admin.cluster().refresh(Some(&[]), false).await?;
         // All are asked at once, so that a lost rack costs one timeout.
         let mut checks = JoinSet::new();
@@ -51,7 +51,7 @@ impl<'a> LiveBrokers<'a> {
     }
 
     /// An offset of each of these partitions. Those without a leader that responds are left out.
-    pub async fn offsets(
+    pub(crate) async fn offsets(
         &self,
         topic_partitions: &[TopicPartition],
         spec: TimeSpec,
@@ -70,7 +70,7 @@ impl<'a> LiveBrokers<'a> {
     }
 
     /// The groups by name, and whether every coordinator has responded.
-    pub async fn groups(&self) -> Result<(Vec<GroupListing>, bool), Error> {
+    pub(crate) async fn groups(&self) -> Result<(Vec<GroupListing>, bool), Error> {
         let cluster = self.admin.cluster();
         let mut groups = BTreeMap::new();
         for &broker in &self.responsive {

@@ -35,7 +35,7 @@ const MARKERS_MAX: usize = 500_000;
 
 /// The markers found so far; clones share them.
 #[derive(Clone, Default)]
-pub struct MarkerCache(Arc<Mutex<MarkersByPartition>>);
+pub(crate) struct MarkerCache(Arc<Mutex<MarkersByPartition>>);
 
 type MarkersByPartition = BTreeMap<TopicPartition, PartitionMarkers>;
 
@@ -53,11 +53,11 @@ struct PartitionMarkers {
 }
 
 /// The markers of some partitions.
-pub struct MarkerOffsets(BTreeMap<TopicPartition, Vec<i64>>);
+pub(crate) struct MarkerOffsets(BTreeMap<TopicPartition, Vec<i64>>);
 
 impl MarkerOffsets {
     /// The number of offsets in a range, without the markers.
-    pub fn records(&self, topic_partition: &TopicPartition, (from, to): Range) -> i64 {
+    pub(crate) fn records(&self, topic_partition: &TopicPartition, (from, to): Range) -> i64 {
         let markers = self.0.get(topic_partition).map_or(&[][..], Vec::as_slice);
         let before = |end: i64| i64::try_from(markers.partition_point(|at| *at < end)).unwrap_or(0);
         (to - from - (before(to) - before(from))).max(0)
@@ -66,7 +66,11 @@ impl MarkerOffsets {
 
 impl MarkerCache {
     /// The markers in ranges that reach to the ends of their partitions, as far as the visitor may read them.
-    pub async fn within(&self, cluster: &Cluster, ranges: &BTreeMap<TopicPartition, Range>) -> MarkerOffsets {
+    pub(crate) async fn within(
+        &self,
+        cluster: &Cluster,
+        ranges: &BTreeMap<TopicPartition, Range>,
+    ) -> MarkerOffsets {
         let mut cache = self.0.lock().await;
         let markers: usize = cache.values().map(|entry| entry.markers.len()).sum();
         if cache.len() > PARTITIONS_MAX || markers > MARKERS_MAX {

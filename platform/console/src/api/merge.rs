@@ -10,19 +10,19 @@ use klamm_protocol::CollectMap;
 
 /// Which records come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     OldestFirst,
     NewestFirst,
 }
 
 /// A record with an offset and a timestamp.
-pub trait Timestamped {
+pub(crate) trait Timestamped {
     fn offset(&self) -> i64;
     fn timestamp_ms(&self) -> i64;
 }
 
 /// Offsets from the first up to the second, exclusive.
-pub type Range = (i64, i64);
+pub(crate) type Range = (i64, i64);
 
 struct PartitionCursor<R> {
     unread: Range,
@@ -31,14 +31,14 @@ struct PartitionCursor<R> {
 }
 
 /// Merges the records of several partitions by timestamp.
-pub struct RecordMerger<R> {
+pub(crate) struct RecordMerger<R> {
     order: Order,
     cursors: BTreeMap<i32, PartitionCursor<R>>,
 }
 
 impl<R: Timestamped> RecordMerger<R> {
     /// Merges these offsets of each partition.
-    pub fn new(order: Order, unread: impl IntoIterator<Item = (i32, Range)>) -> RecordMerger<R> {
+    pub(crate) fn new(order: Order, unread: impl IntoIterator<Item = (i32, Range)>) -> RecordMerger<R> {
         let cursor = |(partition, unread)| {
             let ready = VecDeque::new();
             (partition, PartitionCursor { unread, ready })
@@ -48,7 +48,7 @@ impl<R: Timestamped> RecordMerger<R> {
     }
 
     /// The ranges to read before the next record is known, up to `offsets` of each partition. Empty if it is known.
-    pub fn ranges_to_read(&self, offsets: i64) -> BTreeMap<i32, Range> {
+    pub(crate) fn ranges_to_read(&self, offsets: i64) -> BTreeMap<i32, Range> {
         let waits =
             |cursor: &PartitionCursor<R>| cursor.ready.is_empty() && cursor.unread.0 < cursor.unread.1;
         let cursors = self.cursors.iter().filter(|(_, cursor)| waits(cursor));
@@ -63,7 +63,7 @@ impl<R: Timestamped> RecordMerger<R> {
 
     /// Takes the records of a range, in the order of their offsets. The range is one from [`RecordMerger::ranges_to_read`], or the
     /// part of it that comes first in the list.
-    pub fn read(&mut self, partition: i32, range: Range, records: Vec<R>) {
+    pub(crate) fn read(&mut self, partition: i32, range: Range, records: Vec<R>) {
         let Some(cursor) = self.cursors.get_mut(&partition) else {
             return;
         };
@@ -80,7 +80,7 @@ impl<R: Timestamped> RecordMerger<R> {
     }
 
     /// The next record; `None` at the end, or if [`RecordMerger::ranges_to_read`] has ranges to read first.
-    pub fn next(&mut self) -> Option<R> {
+    pub(crate) fn next(&mut self) -> Option<R> {
         if !self.ranges_to_read(1).is_empty() {
             return None;
         }
@@ -96,14 +96,14 @@ impl<R: Timestamped> RecordMerger<R> {
     }
 
     /// Whether all records were returned.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.cursors
             .values()
             .all(|cursor| cursor.ready.is_empty() && cursor.unread.0 >= cursor.unread.1)
     }
 
     /// Where each partition continues: at this offset or, with the newest first, before it.
-    pub fn positions(&self) -> BTreeMap<i32, i64> {
+    pub(crate) fn positions(&self) -> BTreeMap<i32, i64> {
         let position = |cursor: &PartitionCursor<R>| match (self.order, cursor.ready.front()) {
             (Order::OldestFirst, Some(record)) => record.offset(),
             (Order::OldestFirst, None) => cursor.unread.0,

@@ -41,7 +41,7 @@ use axum::{Extension, Router};
 use klamm_registry::Schemas;
 use tokio::sync::Semaphore;
 
-pub use self::pipeline::accounts::AdminRoutes;
+pub(crate) use self::pipeline::accounts::AdminRoutes;
 use self::state::ApiState;
 use crate::config::Parts;
 
@@ -127,7 +127,7 @@ fn routes() -> Vec<(&'static str, MethodRouter<ApiState>)> {
 }
 
 /// The API, with schemas if there is a registry, and with the platform services on this broker.
-pub fn router(schemas: Option<Schemas>, parts: Parts) -> Router {
+pub(crate) fn router(schemas: Option<Schemas>, parts: Parts) -> Router {
     let routes = routes().into_iter();
     let router = routes.fold(Router::new(), |router, (path, methods)| {
         router.route(path, state::for_visitor(methods))

@@ -28,7 +28,7 @@ const ROWS_MAX: usize = 1000;
 /// How long the controller may take for a request.
 const TIMEOUT_MS: i32 = 5000;
 
-pub async fn show(visitor: Visitor) -> Json<Value> {
+pub(crate) async fn show(visitor: Visitor) -> Json<Value> {
     let (admin, cluster) = (&visitor.admin, visitor.admin.cluster());
     let or_problem =
         |result: Result<Value, Error>| result.unwrap_or_else(|error| json!({ "problem": error.to_string() }));
@@ -129,7 +129,7 @@ async fn check_cluster(admin: &Admin, cluster_id: &str) -> Result<(), ApiError> 
 /// One quota.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Quota {
+pub(crate) struct Quota {
     cluster: String,
     /// Names by `user`, `client-id` and `ip`; null is the default.
     entity: BTreeMap<String, Option<String>>,
@@ -137,14 +137,17 @@ pub struct Quota {
     value: Option<f64>,
 }
 
-pub async fn set_quota(visitor: Visitor, Json(quota): Json<Quota>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn set_quota(visitor: Visitor, Json(quota): Json<Quota>) -> Result<Json<Value>, ApiError> {
     if quota.value.is_none() {
         return Err(ApiError::bad_request("a quota needs a value"));
     }
     alter_quota(&visitor.admin, quota).await
 }
 
-pub async fn remove_quota(visitor: Visitor, Json(quota): Json<Quota>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn remove_quota(
+    visitor: Visitor,
+    Json(quota): Json<Quota>,
+) -> Result<Json<Value>, ApiError> {
     alter_quota(&visitor.admin, Quota { value: None, ..quota }).await
 }
 
@@ -171,7 +174,7 @@ async fn alter_quota(admin: &Admin, quota: Quota) -> Result<Json<Value>, ApiErro
 /// New replicas for partitions of one topic.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Reassignment {
+pub(crate) struct Reassignment {
     cluster: String,
     topic: String,
     /// Brokers by partition, the preferred leader first.
@@ -181,7 +184,10 @@ pub struct Reassignment {
     may_change_replication_factor: bool,
 }
 
-pub async fn reassign(visitor: Visitor, Json(request): Json<Reassignment>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn reassign(
+    visitor: Visitor,
+    Json(request): Json<Reassignment>,
+) -> Result<Json<Value>, ApiError> {
     if request.replicas.is_empty() {
         return Err(ApiError::bad_request(
             "a reassignment needs the replicas of at least one partition",
@@ -207,14 +213,17 @@ pub async fn reassign(visitor: Visitor, Json(request): Json<Reassignment>) -> Re
 /// The reassignment of one partition.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cancellation {
+pub(crate) struct Cancellation {
     cluster: String,
     topic: String,
     partition: i32,
 }
 
 /// Gives a partition the replicas back that it had before its reassignment.
-pub async fn cancel(visitor: Visitor, Json(request): Json<Cancellation>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn cancel(
+    visitor: Visitor,
+    Json(request): Json<Cancellation>,
+) -> Result<Json<Value>, ApiError> {
     check_cluster(&visitor.admin, &request.cluster).await?;
     let partition = ReassignablePartition {
         partition_index: request.partition,
@@ -266,13 +275,13 @@ async fn alter_reassignments(
 /// A request to the broker that makes the backups.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct BackupOrder {
+pub(crate) struct BackupOrder {
     cluster: String,
     action: String,
 }
 
 /// Begins a backup or its verification, and does not wait for the end.
-pub async fn back_up(
+pub(crate) async fn back_up(
     visitor: Visitor,
     Json(order): Json<BackupOrder>,
 ) -> Result<(StatusCode, Json<Value>), ApiError> {

@@ -8,7 +8,7 @@ const PAGE_ROWS_MAX: usize = 200;
 
 /// Selects the rows of a list.
 #[derive(Debug, Default, Deserialize)]
-pub struct Page {
+pub(crate) struct Page {
     /// A part of the name, in any case.
     #[serde(default)]
     search: String,
@@ -19,16 +19,16 @@ pub struct Page {
 }
 
 impl Page {
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.rows.unwrap_or(PAGE_ROWS).clamp(1, PAGE_ROWS_MAX)
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.search.is_empty() || name.to_lowercase().contains(&self.search.trim().to_lowercase())
     }
 
     /// The rows of this page.
-    pub fn of<T>(&self, all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    pub(crate) fn of<T>(&self, all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
         let first = self.page.saturating_mul(self.rows());
         all.into_iter().skip(first).take(self.rows())
     }

@@ -22,7 +22,7 @@ use crate::failure::ApiError;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a request to a service; turns its errors into a [`ApiError`] with the same message.
-pub async fn call_service(
+pub(crate) async fn call_service(
     part: Option<&Router>,
     method: Method,
     path: &str,
@@ -48,7 +48,7 @@ pub async fn call_service(
 }
 
 /// Like [`call_service`], and reads the response's JSON.
-pub async fn service_json(
+pub(crate) async fn service_json(
     part: Option<&Router>,
     method: Method,
     path: &str,
@@ -58,7 +58,7 @@ pub async fn service_json(
 }
 
 /// The elements of an array; none of any other value.
-pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
@@ -69,13 +69,16 @@ async fn read(response: Response) -> Result<Value, ApiError> {
 }
 
 /// Encodes a name for a path.
-pub fn encoded(name: &str) -> String {
+pub(crate) fn encoded(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~');
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 /// All connectors with their tasks.
-pub async fn connectors(visitor: Visitor, State(shared): State<ApiState>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn connectors(
+    visitor: Visitor,
+    State(shared): State<ApiState>,
+) -> Result<Json<Value>, ApiError> {
     visitor.may_use_services(false)?;
     let path = "/connectors?expand=status";
     let reply = service_json(shared.parts.connect.as_ref(), Method::GET, path, None).await?;
@@ -94,7 +97,7 @@ fn status(name: &str, reply: &Value) -> Value {
     status
 }
 
-pub async fn connector(
+pub(crate) async fn connector(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,
@@ -116,7 +119,7 @@ pub async fn connector(
 }
 
 /// Creates a connector, or changes its settings.
-pub async fn configure(
+pub(crate) async fn configure(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,
@@ -128,7 +131,7 @@ pub async fn configure(
     Ok(Json(json!({ "name": name })))
 }
 
-pub async fn delete(
+pub(crate) async fn delete(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,
@@ -152,11 +155,11 @@ enum ConnectorAction {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+pub(crate) struct Order {
     act: ConnectorAction,
 }
 
-pub async fn order(
+pub(crate) async fn order(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,
@@ -175,7 +178,10 @@ pub async fn order(
 }
 
 /// The available kinds of connectors.
-pub async fn plugins(visitor: Visitor, State(shared): State<ApiState>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn plugins(
+    visitor: Visitor,
+    State(shared): State<ApiState>,
+) -> Result<Json<Value>, ApiError> {
     visitor.may_use_services(false)?;
     let reply = call_service(
         shared.parts.connect.as_ref(),
@@ -188,7 +194,7 @@ pub async fn plugins(visitor: Visitor, State(shared): State<ApiState>) -> Result
 }
 
 /// The settings of one kind.
-pub async fn plugin(
+pub(crate) async fn plugin(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(class): Path<String>,
@@ -209,7 +215,10 @@ pub async fn plugin(
 }
 
 /// Streams, tables and persistent queries.
-pub async fn queries(visitor: Visitor, State(shared): State<ApiState>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn queries(
+    visitor: Visitor,
+    State(shared): State<ApiState>,
+) -> Result<Json<Value>, ApiError> {
     visitor.may_use_services(false)?;
     let statements = json!({ "ksql": "LIST STREAMS; LIST TABLES; LIST QUERIES; LIST QUERIES EXTENDED;" });
     let reply = service_json(shared.parts.sql.as_ref(), Method::POST, "/ksql", Some(statements)).await?;
@@ -243,7 +252,7 @@ pub async fn queries(visitor: Visitor, State(shared): State<ApiState>) -> Result
 /// An SQL text.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Text {
+pub(crate) struct Text {
     sql: String,
     #[serde(default)]
     settings: serde_json::Map<String, Value>,
@@ -253,7 +262,7 @@ pub struct Text {
 }
 
 /// Runs statements, like ksqlDB's `/ksql`.
-pub async fn run(
+pub(crate) async fn run(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Json(text): Json<Text>,
@@ -264,7 +273,7 @@ pub async fn run(
 }
 
 /// Streams the rows of a SELECT, one per line after the columns, like ksqlDB's `/query-stream`.
-pub async fn select(
+pub(crate) async fn select(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Json(text): Json<Text>,

@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The time for finding the outcomes of a list's transactions, after the list was read.
 const OUTCOMES_TIME_LIMIT: Duration = Duration::from_secs(3);
 
-pub struct RangeReader {
+pub(crate) struct RangeReader {
     pub cluster: Cluster,
     pub topic: Str,
     pub decoders: Decoders,
@@ -44,7 +44,7 @@ pub struct RangeReader {
 
 /// The rows found in a range. If there are too many, the range is shortened to match the rows.
 #[derive(Debug)]
-pub struct MatchedRows {
+pub(crate) struct MatchedRows {
     pub range: Range,
     pub rows: VecDeque<Row>,
 }
@@ -63,13 +63,13 @@ impl MatchedRows {
 
 impl RangeReader {
     /// Waiting for the registry does not count: without it, records are still shown as bytes.
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.deadline + self.decoding.waited
     }
 
     /// Reads a range of each partition, and keeps up to `rows_max` matching rows. When time runs out, ranges are
     /// shortened or left out.
-    pub async fn read(
+    pub(crate) async fn read(
         &mut self,
         ranges: &BTreeMap<i32, Range>,
         rows_max: usize,
@@ -130,7 +130,7 @@ impl RangeReader {
 
     /// Adds the outcome of its transaction to each row that has one. The outcome is `unknown` if a broker fails or
     /// time runs out, since the row is still of use.
-    pub async fn mark_transactions(&self, rows: &mut [Row]) {
+    pub(crate) async fn mark_transactions(&self, rows: &mut [Row]) {
         let mut searches: BTreeMap<i32, OutcomeSearch> = BTreeMap::new();
         for row in rows.iter() {
             if let Some(producer_id) = row.transaction_producer {

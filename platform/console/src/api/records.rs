@@ -80,7 +80,7 @@ enum StartFrom {
 /// The parameters of a request for records.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct ReadParams {
+pub(crate) struct ReadParams {
     partition: Option<i32>,
     from: StartFrom,
     /// The first offset of the partition.
@@ -112,7 +112,7 @@ impl ReadParams {
     }
 }
 
-pub async fn read(
+pub(crate) async fn read(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,
@@ -293,7 +293,7 @@ fn parse_positions(text: &str) -> Result<BTreeMap<i32, i64>, ApiError> {
 /// A record to write. Binary content is given in base64, and content with a subject in JSON.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ProduceBody {
+pub(crate) struct ProduceBody {
     partition: Option<i32>,
     key: Option<String>,
     key_base64: Option<String>,
@@ -379,7 +379,7 @@ async fn message_of(schemas: &Schemas, framed: Option<Bytes>) -> Result<Option<S
         .map(|kind| kind.full_name().to_owned()))
 }
 
-pub async fn produce(
+pub(crate) async fn produce(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(name): Path<String>,

@@ -23,7 +23,7 @@ struct ReplicaCounts {
 }
 
 /// The brokers with their replicas, and the partitions without a leader or with replicas that are not in sync.
-pub async fn show(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn show(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Value>, ApiError> {
     let topics = visitor.admin.topics().await?;
     let metadata = visitor.admin.cluster().metadata();
     let mut counts: BTreeMap<i32, ReplicaCounts> = metadata
@@ -74,7 +74,7 @@ pub async fn show(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Val
 }
 
 /// The log directories of all brokers, and the topics by their size, the largest first.
-pub async fn disks(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn disks(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Value>, ApiError> {
     let admin = &visitor.admin;
     let metadata = admin.cluster().refresh(Some(&[]), false).await?;
     let (mut brokers, mut sizes) = (Vec::new(), BTreeMap::<Str, i64>::new());

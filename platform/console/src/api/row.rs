@@ -29,7 +29,7 @@ const SEARCH_MAX: usize = 200;
 
 /// How much of a record is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub(crate) enum Size {
     /// Enough for a list.
     Preview,
     /// As much as a page can show.
@@ -56,7 +56,7 @@ impl Size {
 
 /// The decoders that a visitor has chosen for keys and values.
 #[derive(Clone, Copy, Debug)]
-pub struct Decoders {
+pub(crate) struct Decoders {
     pub key: Option<Decoder>,
     pub value: Option<Decoder>,
     /// Whether the records are those of `__consumer_offsets`.
@@ -65,7 +65,7 @@ pub struct Decoders {
 
 impl Decoders {
     /// Replaces a key and a value by their texts, which are then searched and shown. Returns their sizes before.
-    pub fn apply(self, record: &mut Record) -> [Option<usize>; 2] {
+    pub(crate) fn apply(self, record: &mut Record) -> [Option<usize>; 2] {
         let key = record.key.as_deref().filter(|_| self.has_offsets);
         let (key, value) = key
             .and_then(|key| committed_offset(key, record.value.as_deref()))
@@ -84,7 +84,7 @@ impl Decoders {
 
 /// A record in its displayed form.
 #[derive(Debug)]
-pub struct Row {
+pub(crate) struct Row {
     pub partition: i32,
     pub offset: i64,
     timestamp_ms: i64,
@@ -107,7 +107,7 @@ impl Timestamped for Row {
 
 impl Row {
     /// The row for a record at this offset, with its decoded key and value.
-    pub fn of(
+    pub(crate) fn of(
         partition: i32,
         offset: i64,
         record: &Record,
@@ -165,7 +165,7 @@ impl Row {
     }
 
     /// Marks the key and the value that [`Decoders::apply`] has replaced.
-    pub fn with_decoded(mut self, sizes: [Option<usize>; 2]) -> Row {
+    pub(crate) fn with_decoded(mut self, sizes: [Option<usize>; 2]) -> Row {
         for (name, bytes) in ["key", "value"].into_iter().zip(sizes) {
             if let Some(bytes) = bytes.filter(|_| self.json.get(name).is_some()) {
                 self.json[name]["bytes"] = bytes.into();
@@ -176,7 +176,7 @@ impl Row {
     }
 
     /// A row in place of records that cannot be read.
-    pub fn unreadable(partition: i32, offset: i64, timestamp_ms: i64, problem: &str) -> Row {
+    pub(crate) fn unreadable(partition: i32, offset: i64, timestamp_ms: i64, problem: &str) -> Row {
         let json =
             json!({ "partition": partition, "offset": offset, "time": timestamp_ms, "problem": problem });
         Row {
@@ -252,14 +252,14 @@ fn raw_json(content: &[u8], most: usize) -> Value {
 }
 
 /// A case-insensitive search in keys, values and headers, also in their decoded form; and a filter on fields.
-pub struct Search {
+pub(crate) struct Search {
     text: Option<Regex>,
     filter: Filter,
 }
 
 impl Search {
     /// An empty text matches everything.
-    pub fn new(text: &str, filter: Filter) -> Result<Search, ApiError> {
+    pub(crate) fn new(text: &str, filter: Filter) -> Result<Search, ApiError> {
         if text.is_empty() {
             return Ok(Search { text: None, filter });
         }
@@ -278,11 +278,15 @@ impl Search {
         })
     }
 
-    pub fn matches_all(&self) -> bool {
+    pub(crate) fn matches_all(&self) -> bool {
         self.text.is_none() && self.filter.matches_all()
     }
 
-    pub fn matches_record(&self, record: &Record, decoded_record: &DecodedRecord) -> Result<bool, ApiError> {
+    pub(crate) fn matches_record(
+        &self,
+        record: &Record,
+        decoded_record: &DecodedRecord,
+    ) -> Result<bool, ApiError> {
         // The record may match, so the results show its problem.
         if decoded_record.problem.is_some() {
             return Ok(true);

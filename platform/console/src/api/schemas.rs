@@ -30,7 +30,7 @@ impl From<RegistryError> for ApiError {
 }
 
 /// Subjects with their latest schema, in pages.
-pub async fn list(
+pub(crate) async fn list(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Query(page): Query<Page>,
@@ -58,12 +58,12 @@ pub async fn list(
 }
 
 #[derive(Debug, Deserialize)]
-pub struct QueryParams {
+pub(crate) struct QueryParams {
     version: Option<i32>,
 }
 
 /// A version of a subject.
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(subject): Path<String>,
@@ -93,7 +93,7 @@ pub async fn show(
 /// A schema to register.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RegisterSchemaBody {
+pub(crate) struct RegisterSchemaBody {
     schema: String,
     /// AVRO by default.
     language: Option<String>,
@@ -101,7 +101,7 @@ pub struct RegisterSchemaBody {
 }
 
 /// Registers the next version of a subject, or finds the version that has this schema.
-pub async fn register(
+pub(crate) async fn register(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(subject): Path<String>,
@@ -122,11 +122,11 @@ pub async fn register(
 /// A subject's new settings.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Change {
+pub(crate) struct Change {
     compatibility: String,
 }
 
-pub async fn change(
+pub(crate) async fn change(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(subject): Path<String>,
@@ -140,7 +140,7 @@ pub async fn change(
 }
 
 /// Deletes a version, or all. The registry keeps their ids, so records that have them can still be read.
-pub async fn delete(
+pub(crate) async fn delete(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Path(subject): Path<String>,
@@ -170,7 +170,7 @@ fn changeable<'a>(visitor: &Visitor, shared: &'a ApiState) -> Result<&'a Schemas
 }
 
 /// The schemas that the visitor may see. Checks first that their topic exists, because the registry would create it.
-pub async fn open<'a>(shared: &'a ApiState, admin: &Admin) -> Result<Option<&'a Schemas>, ApiError> {
+pub(crate) async fn open<'a>(shared: &'a ApiState, admin: &Admin) -> Result<Option<&'a Schemas>, ApiError> {
     if let Some(schemas) = shared.schemas.as_ref().filter(|schemas| schemas.checks_rights()) {
         return Ok(schemas.exist().await?.then_some(schemas));
     }

@@ -17,7 +17,10 @@ const WHOLE_CLUSTER: Resource<'static> = (ResourceType::Cluster, CLUSTER);
 /// The name of these requests in the audit log.
 const REQUEST: &str = "Console";
 
-pub async fn list(visitor: Visitor, sign_on: Option<Extension<SignOn>>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn list(
+    visitor: Visitor,
+    sign_on: Option<Extension<SignOn>>,
+) -> Result<Json<Value>, ApiError> {
     let Some(Extension(sign_on)) = sign_on else {
         return Ok(Json(json!({ "sessions": [] })));
     };
@@ -37,7 +40,7 @@ pub async fn list(visitor: Visitor, sign_on: Option<Extension<SignOn>>) -> Resul
     Ok(Json(json!({ "sessions": Vec::from_iter(sessions) })))
 }
 
-pub async fn end(
+pub(crate) async fn end(
     visitor: Visitor,
     sign_on: Option<Extension<SignOn>>,
     Path(user): Path<String>,

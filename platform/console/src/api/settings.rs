@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use crate::access::Visitor;
 use crate::failure::ApiError;
 
-pub async fn of_topic(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn of_topic(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
     Ok(Json(
         described(&visitor.admin, &ConfigResource::Topic(name.into())).await?,
     ))
 }
 
-pub async fn of_broker(visitor: Visitor, Path(id): Path<i32>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn of_broker(visitor: Visitor, Path(id): Path<i32>) -> Result<Json<Value>, ApiError> {
     Ok(Json(
         described(&visitor.admin, &ConfigResource::Broker(id)).await?,
     ))
@@ -39,7 +39,7 @@ async fn described(admin: &Admin, resource: &ConfigResource) -> Result<Value, Er
 }
 
 /// Sets values; null returns to the default.
-pub async fn change_topic(
+pub(crate) async fn change_topic(
     visitor: Visitor,
     Path(name): Path<String>,
     Json(changes): Json<BTreeMap<String, Option<String>>>,

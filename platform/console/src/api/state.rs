@@ -15,7 +15,7 @@ use crate::config::Parts;
 
 /// State shared by all requests.
 #[derive(Clone)]
-pub struct ApiState {
+pub(crate) struct ApiState {
     /// Limits the requests that read records.
     pub readers: Arc<Semaphore>,
     pub schemas: Option<Schemas>,
@@ -38,7 +38,7 @@ impl ApiState {
 }
 
 /// Gives handlers the schemas and the parts with the rights of their visitor, so that none can forget them.
-pub fn for_visitor(methods: MethodRouter<ApiState>) -> MethodRouter<ApiState> {
+pub(crate) fn for_visitor(methods: MethodRouter<ApiState>) -> MethodRouter<ApiState> {
     any(move |State(shared): State<ApiState>, request: Request| {
         let visitor = request.extensions().get::<Visitor>();
         let shared = match visitor.and_then(|visitor| visitor.account.as_ref()) {

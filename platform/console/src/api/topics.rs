@@ -36,7 +36,7 @@ enum Sort {
 
 /// The parameters of the list besides the page.
 #[derive(Debug, Deserialize)]
-pub struct ListParams {
+pub(crate) struct ListParams {
     /// Whether to include internal topics.
     #[serde(default)]
     internal: bool,
@@ -44,7 +44,7 @@ pub struct ListParams {
     sort: Sort,
 }
 
-pub async fn list(
+pub(crate) async fn list(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Query(page): Query<Page>,
@@ -158,7 +158,10 @@ async fn counts(
 }
 
 /// The partitions that have a leader.
-pub fn partitions_with_leader(name: &Str, topic: &TopicMetadata) -> impl Iterator<Item = TopicPartition> {
+pub(crate) fn partitions_with_leader(
+    name: &Str,
+    topic: &TopicMetadata,
+) -> impl Iterator<Item = TopicPartition> {
     let partitions_with_leader = topic
         .partitions
         .iter()
@@ -169,7 +172,10 @@ pub fn partitions_with_leader(name: &Str, topic: &TopicMetadata) -> impl Iterato
 type Offsets = BTreeMap<TopicPartition, ListedOffset>;
 
 /// The first and end offsets of partitions.
-pub async fn bounds(admin: &Admin, topic_partitions: &[TopicPartition]) -> Result<(Offsets, Offsets), Error> {
+pub(crate) async fn bounds(
+    admin: &Admin,
+    topic_partitions: &[TopicPartition],
+) -> Result<(Offsets, Offsets), Error> {
     let look_up = async |spec| {
         let request = topic_partitions
             .iter()
@@ -207,7 +213,7 @@ async fn tiers(
     ])
 }
 
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Path(name): Path<String>,
@@ -257,7 +263,7 @@ pub async fn show(
 /// A topic to create.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct CreateTopicBody {
+pub(crate) struct CreateTopicBody {
     name: String,
     partitions: Option<i32>,
     replicas: Option<i16>,
@@ -265,7 +271,7 @@ pub struct CreateTopicBody {
     settings: BTreeMap<String, String>,
 }
 
-pub async fn create(
+pub(crate) async fn create(
     visitor: Visitor,
     Json(request): Json<CreateTopicBody>,
 ) -> Result<(StatusCode, Json<Value>), ApiError> {
@@ -286,11 +292,11 @@ pub async fn create(
 /// A number of partitions.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AddPartitionsBody {
+pub(crate) struct AddPartitionsBody {
     count: i32,
 }
 
-pub async fn add_partitions(
+pub(crate) async fn add_partitions(
     visitor: Visitor,
     Path(name): Path<String>,
     Json(request): Json<AddPartitionsBody>,
@@ -301,7 +307,7 @@ pub async fn add_partitions(
 }
 
 /// Deletes all records, and keeps the topic with its settings and offsets.
-pub async fn empty(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn empty(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
     let (admin, topic) = (&visitor.admin, Str::from(name));
     let partitions = admin.topic(&topic).await?.partitions;
     // A partition without a leader would leave the work half done.
@@ -314,7 +320,7 @@ pub async fn empty(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Va
     Ok(Json(json!({ "name": &*topic })))
 }
 
-pub async fn delete(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn delete(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, ApiError> {
     for (_, result) in visitor.admin.delete_topics(&[name.as_str().into()]).await? {
         result?;
     }

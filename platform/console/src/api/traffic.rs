@@ -34,12 +34,12 @@ const COUNT_TIME_LIMIT: Duration = Duration::from_secs(10);
 const TOPICS_MAX: usize = 5;
 
 #[derive(Debug, Deserialize)]
-pub struct QueryParams {
+pub(crate) struct QueryParams {
     /// All topics but the internal ones by default.
     topic: Option<String>,
 }
 
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Query(params): Query<QueryParams>,

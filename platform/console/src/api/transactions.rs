@@ -12,20 +12,20 @@ use klamm_protocol::record::{Batch, Batches};
 
 /// Kafka's isolation levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
+pub(crate) enum Isolation {
     ReadUncommitted = 0,
     ReadCommitted = 1,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransactionOutcome {
+pub(crate) enum TransactionOutcome {
     Committed,
     Aborted,
     Open,
 }
 
 impl TransactionOutcome {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             TransactionOutcome::Committed => "committed",
             TransactionOutcome::Aborted => "aborted",
@@ -36,7 +36,7 @@ impl TransactionOutcome {
 
 /// The search in one partition.
 #[derive(Debug, Default)]
-pub struct OutcomeSearch {
+pub(crate) struct OutcomeSearch {
     /// The producer ids of the records without an outcome, by offset.
     pending: BTreeMap<i64, i64>,
     /// Where the search for markers goes on. `None` while records below the last stable offset may be pending.
@@ -45,17 +45,17 @@ pub struct OutcomeSearch {
 }
 
 impl OutcomeSearch {
-    pub fn add(&mut self, offset: i64, producer_id: i64) {
+    pub(crate) fn add(&mut self, offset: i64, producer_id: i64) {
         self.pending.insert(offset, producer_id);
     }
 
     /// `None` if the search has not got that far, or the record was deleted meanwhile.
-    pub fn outcome(&self, offset: i64) -> Option<TransactionOutcome> {
+    pub(crate) fn outcome(&self, offset: i64) -> Option<TransactionOutcome> {
         self.outcomes.get(&offset).copied()
     }
 
     /// The offset of the next Fetch, if that needs this isolation level.
-    pub fn next_fetch(&self, isolation: Isolation) -> Option<i64> {
+    pub(crate) fn next_fetch(&self, isolation: Isolation) -> Option<i64> {
         let first = *self.pending.keys().next()?;
         match isolation {
             Isolation::ReadCommitted => self.scan_from.is_none().then_some(first),
@@ -64,7 +64,7 @@ impl OutcomeSearch {
     }
 
     /// Takes the response to the Fetch that [`OutcomeSearch::next_fetch`] has asked for.
-    pub fn take(&mut self, data: PartitionData) {
+    pub(crate) fn take(&mut self, data: PartitionData) {
         if !data.error_code.is_none() {
             self.pending.clear();
             return;

@@ -13,7 +13,7 @@ use crate::failure::ApiError;
 
 const HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 
-pub async fn list(visitor: Visitor) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn list(visitor: Visitor) -> Result<Json<Value>, ApiError> {
     let users = visitor.admin.scram_users().await?;
     let users = users.iter().map(|user| {
         let hashes = user
@@ -28,12 +28,12 @@ pub async fn list(visitor: Visitor) -> Result<Json<Value>, ApiError> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Password {
+pub(crate) struct Password {
     password: String,
 }
 
 /// Sets a user's password for each SCRAM mechanism; creates the user if necessary.
-pub async fn set(
+pub(crate) async fn set(
     visitor: Visitor,
     Path(user): Path<String>,
     Json(body): Json<Password>,
@@ -48,7 +48,7 @@ pub async fn set(
     Ok(Json(json!({ "user": &*name })))
 }
 
-pub async fn delete(visitor: Visitor, Path(user): Path<String>) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn delete(visitor: Visitor, Path(user): Path<String>) -> Result<Json<Value>, ApiError> {
     let name = Str::from(user);
     let users = visitor.admin.scram_users().await?;
     let known = users.iter().find(|user| user.user == name);
@@ -76,7 +76,7 @@ fn anywhere() -> String {
 /// An access rule as text, as in `klamm acl`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Rule {
+pub(crate) struct Rule {
     #[serde(default = "allow")]
     permission: String,
     principal: String,
@@ -138,18 +138,18 @@ impl Rule {
     }
 }
 
-pub async fn rules(visitor: Visitor) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn rules(visitor: Visitor) -> Result<Json<Value>, ApiError> {
     let rules: Vec<Rule> = visitor.admin.acls().await?.iter().map(Rule::from).collect();
     Ok(Json(json!({ "rules": rules })))
 }
 
-pub async fn add_rule(visitor: Visitor, Json(rule): Json<Rule>) -> Result<Json<Rule>, ApiError> {
+pub(crate) async fn add_rule(visitor: Visitor, Json(rule): Json<Rule>) -> Result<Json<Rule>, ApiError> {
     let acl = rule.acl()?;
     visitor.admin.create_acls(std::slice::from_ref(&acl)).await?;
     Ok(Json(Rule::from(&acl)))
 }
 
-pub async fn delete_rule(visitor: Visitor, Query(rule): Query<Rule>) -> Result<Json<Rule>, ApiError> {
+pub(crate) async fn delete_rule(visitor: Visitor, Query(rule): Query<Rule>) -> Result<Json<Rule>, ApiError> {
     let acl = rule.acl()?;
     match visitor.admin.delete_acls(std::slice::from_ref(&acl)).await? {
         0 => Err(ApiError::missing("there is no such ACL")),

@@ -8,7 +8,7 @@ use std::ops::Range;
 const PLAUSIBLE_MS: Range<i64> = 946_684_800_000..4_102_444_800_000;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct WindowKey<'a> {
+pub(crate) struct WindowKey<'a> {
     pub key: &'a [u8],
     pub start_ms: i64,
     /// Only sessions store their end.
@@ -18,7 +18,7 @@ pub struct WindowKey<'a> {
 impl WindowKey<'_> {
     /// `None` unless the bytes end with a plausible time. A second time before it is a session's end, if it is not
     /// earlier.
-    pub fn recognise(bytes: &[u8]) -> Option<WindowKey<'_>> {
+    pub(crate) fn recognise(bytes: &[u8]) -> Option<WindowKey<'_>> {
         let (before_start, start_ms) = split_off_time(bytes)?;
         let session = split_off_time(before_start).filter(|(_, end_ms)| *end_ms >= start_ms);
         let (session_key, end_ms) = session.unzip();

@@ -50,7 +50,7 @@ pub enum Datum {
 ///
 /// # Errors
 /// If the bytes do not fit the schema.
-pub fn read(schema: &Schema, bytes: Bytes) -> Result<Datum, String> {
+pub(crate) fn read(schema: &Schema, bytes: Bytes) -> Result<Datum, String> {
     let budget = DecodeBudget::for_bytes(bytes.len());
     let mut reader = DatumReader {
         schema,
@@ -69,7 +69,7 @@ pub(super) struct DatumReader<'a> {
 }
 
 impl DatumReader<'_> {
-    pub fn finish<T>(self, value: T) -> Result<T, String> {
+    pub(crate) fn finish<T>(self, value: T) -> Result<T, String> {
         match self.bytes.len() {
             0 => Ok(value),
             left => Err(format!("{left} bytes are left after the value")),
@@ -77,7 +77,7 @@ impl DatumReader<'_> {
     }
 
     /// Reads the index of a union branch or an enum symbol, and checks that it is below `count`.
-    pub fn read_index(&mut self, count: usize, of: &str) -> Result<usize, String> {
+    pub(crate) fn read_index(&mut self, count: usize, of: &str) -> Result<usize, String> {
         let position = self.long()?;
         let known = usize::try_from(position)
             .ok()
@@ -127,7 +127,7 @@ impl DatumReader<'_> {
         })
     }
 
-    pub fn boolean(&mut self) -> Result<bool, String> {
+    pub(crate) fn boolean(&mut self) -> Result<bool, String> {
         match self.take(1)?[0] {
             0 => Ok(false),
             1 => Ok(true),
@@ -135,27 +135,27 @@ impl DatumReader<'_> {
         }
     }
 
-    pub fn int(&mut self) -> Result<i64, String> {
+    pub(crate) fn int(&mut self) -> Result<i64, String> {
         let number = self.long()?;
         i32::try_from(number).map_err(|_| format!("{number} is no int"))?;
         Ok(number)
     }
 
-    pub fn float(&mut self) -> Result<f64, String> {
+    pub(crate) fn float(&mut self) -> Result<f64, String> {
         Ok(self.take(4)?.get_f32_le().into())
     }
 
-    pub fn double(&mut self) -> Result<f64, String> {
+    pub(crate) fn double(&mut self) -> Result<f64, String> {
         Ok(self.take(8)?.get_f64_le())
     }
 
     /// Reads length-prefixed bytes.
-    pub fn sized(&mut self) -> Result<Bytes, String> {
+    pub(crate) fn sized(&mut self) -> Result<Bytes, String> {
         let length = self.long()?;
         self.take(length)
     }
 
-    pub fn take(&mut self, length: i64) -> Result<Bytes, String> {
+    pub(crate) fn take(&mut self, length: i64) -> Result<Bytes, String> {
         match usize::try_from(length) {
             Ok(length) if length <= self.bytes.len() => Ok(self.bytes.split_to(length)),
             _ => Err(format!(
@@ -165,7 +165,7 @@ impl DatumReader<'_> {
         }
     }
 
-    pub fn long(&mut self) -> Result<i64, String> {
+    pub(crate) fn long(&mut self) -> Result<i64, String> {
         let mut found = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self
@@ -180,14 +180,14 @@ impl DatumReader<'_> {
         Err("a number has more than 64 bits".to_owned())
     }
 
-    pub fn text(&mut self) -> Result<Str, String> {
+    pub(crate) fn text(&mut self) -> Result<Str, String> {
         let bytes = self.sized()?;
         std::str::from_utf8(&bytes).map_err(|_| "a string is no UTF-8")?;
         Ok(Str::from_utf8_lossy(bytes))
     }
 
     /// The items of an array or map; `item` gets the index too.
-    pub fn blocks<T, E: From<String>>(
+    pub(crate) fn blocks<T, E: From<String>>(
         &mut self,
         mut item: impl FnMut(&mut Self, usize) -> Result<T, E>,
     ) -> Result<Vec<T>, E> {

@@ -9,7 +9,7 @@ use crate::json::Json;
 
 type Members<'a> = Vec<(&'a str, Json)>;
 
-pub fn from_model(schema: &Schema) -> Json {
+pub(crate) fn from_model(schema: &Schema) -> Json {
     AvroSchemaBuilder::new(true).any(schema)
 }
 
@@ -20,7 +20,7 @@ pub fn without_metadata(schema: &Schema) -> String {
 }
 
 /// Avro's name for the values of a type.
-pub fn type_name(kind: &Kind) -> &'static str {
+pub(crate) fn type_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Int8 | Kind::Int16 | Kind::Int32 => "int",
         Kind::Int64 => "long",

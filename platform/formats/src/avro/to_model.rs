@@ -13,7 +13,7 @@ const DEFAULTS_MAX: usize = 100_000;
 /// How deep a default may be nested.
 const DEFAULT_DEPTH_MAX: usize = 32;
 
-pub fn to_model(avro: &super::Schema) -> SchemaMapping {
+pub(crate) fn to_model(avro: &super::Schema) -> SchemaMapping {
     let mut mapper = Mapper {
         avro,
         records: RecordDefinitions::new(),

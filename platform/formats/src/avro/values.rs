@@ -14,7 +14,11 @@ use crate::meter::{charged_nulls, charged_text};
 /// A decimal is padded to the size of its `fixed` type, up to this many bytes.
 const FIXED_BYTES_MAX: usize = 1 << 16;
 
-pub fn decode(schema: &super::Schema, mapping: &SchemaMapping, bytes: Bytes) -> Result<Value, ValueError> {
+pub(crate) fn decode(
+    schema: &super::Schema,
+    mapping: &SchemaMapping,
+    bytes: Bytes,
+) -> Result<Value, ValueError> {
     let budget = DecodeBudget::for_bytes(bytes.len());
     let mut reader = DatumReader {
         schema,
@@ -125,7 +129,7 @@ fn entry_types(avro: &super::Schema, id: NodeId) -> Result<[NodeId; 2], ValueErr
     super::to_model::map_entry_types(avro, id).ok_or_else(|| "the array has no entries of a map".into())
 }
 
-pub fn encode(
+pub(crate) fn encode(
     avro: &super::Schema,
     mapping: &SchemaMapping,
     value: &Value,

@@ -3,7 +3,7 @@
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
 
 /// A set of characters.
-pub type CharSet = ClassUnicode;
+pub(crate) type CharSet = ClassUnicode;
 
 /// Each name with its characters in ASCII, and with those under the flag `U`, in the syntax of `regex_syntax`.
 const POSIX: [(&str, &str, &str); 14] = [
@@ -34,11 +34,11 @@ const JAVA_CLASSES: [(&str, &str); 7] = [
 ];
 
 /// The characters from one to another.
-pub fn range(first: char, last: char) -> CharSet {
+pub(crate) fn range(first: char, last: char) -> CharSet {
     CharSet::new([ClassUnicodeRange::new(first, last)])
 }
 
-pub fn contains(set: &CharSet, letter: char) -> bool {
+pub(crate) fn contains(set: &CharSet, letter: char) -> bool {
     let at = set.ranges().partition_point(|range| range.end() < letter);
     set.ranges().get(at).is_some_and(|range| range.start() <= letter)
 }
@@ -56,7 +56,7 @@ fn parse_class(class: &str) -> Option<CharSet> {
 }
 
 /// The set of `\d`, `\s`, `\w`, `\h` or `\v`, by the letter in lower case.
-pub fn escape_class(letter: char, is_unicode: bool) -> Option<CharSet> {
+pub(crate) fn escape_class(letter: char, is_unicode: bool) -> Option<CharSet> {
     match letter {
         'd' => named_class("Digit", is_unicode, false),
         's' => named_class("Space", is_unicode, false),
@@ -68,7 +68,7 @@ pub fn escape_class(letter: char, is_unicode: bool) -> Option<CharSet> {
 }
 
 /// The set of `\p{name}`; `None` for an unknown name, and for blocks of Unicode.
-pub fn named_class(name: &str, is_unicode: bool, ignores_case: bool) -> Option<CharSet> {
+pub(crate) fn named_class(name: &str, is_unicode: bool, ignores_case: bool) -> Option<CharSet> {
     let (name, is_unicode) = name
         .strip_prefix("Is")
         .map_or((name, is_unicode), |name| (name, true));
@@ -93,7 +93,7 @@ pub fn named_class(name: &str, is_unicode: bool, ignores_case: bool) -> Option<C
 }
 
 /// Adds the other case of each letter of ASCII.
-pub fn fold_ascii(set: &mut CharSet) {
+pub(crate) fn fold_ascii(set: &mut CharSet) {
     for (first, last) in [('a', 'z'), ('A', 'Z')] {
         let mut letters = range(first, last);
         letters.intersect(set);

@@ -8,10 +8,10 @@ const INSTRUCTIONS_MAX: usize = 50_000;
 
 /// The instruction's row in the matcher's table of tried positions. It is `None` if the outcome depends on more than
 /// the position.
-pub type MemoRow = Option<usize>;
+pub(crate) type MemoRow = Option<usize>;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Instruction {
+pub(crate) enum Instruction {
     /// Consumes one character of a set.
     Set(usize),
     /// Greedily consumes characters of a set, and gives them back one by one when backtracking.
@@ -51,7 +51,7 @@ pub enum Instruction {
 }
 
 #[derive(Debug)]
-pub struct Program {
+pub(crate) struct Program {
     pub instructions: Vec<Instruction>,
     pub sets: Vec<CharSet>,
     /// The name of each group. Group 0 is the whole match.
@@ -64,7 +64,7 @@ pub struct Program {
 impl Program {
     /// # Errors
     /// If it would be too long.
-    pub fn new(tree: RegexAst) -> Result<Program, String> {
+    pub(crate) fn new(tree: RegexAst) -> Result<Program, String> {
         let mut program = Program {
             instructions: Vec::new(),
             slots: 2 * tree.groups.len(),

@@ -14,7 +14,7 @@ const RANGE_STEPS: usize = 50;
 
 /// A condition on a position in the text.
 #[derive(Clone, Copy, Debug)]
-pub enum Anchor {
+pub(crate) enum Anchor {
     Start,
     End,
     /// `\G`.
@@ -33,14 +33,14 @@ pub enum Anchor {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CaseFolding {
+pub(crate) enum CaseFolding {
     Exact,
     Ascii,
     Unicode,
 }
 
 #[derive(Debug)]
-pub enum RegexNode {
+pub(crate) enum RegexNode {
     /// One character of the set with this index.
     Set(usize),
     Anchor(Anchor),
@@ -64,7 +64,7 @@ pub enum RegexNode {
 
 impl RegexNode {
     /// The fewest and the most characters that it matches.
-    pub fn lengths(&self) -> (usize, usize) {
+    pub(crate) fn lengths(&self) -> (usize, usize) {
         match self {
             RegexNode::Set(_) => (1, 1),
             RegexNode::Anchor(_) | RegexNode::Look { .. } => (0, 0),
@@ -93,7 +93,7 @@ impl RegexNode {
 }
 
 #[derive(Debug)]
-pub struct RegexAst {
+pub(crate) struct RegexAst {
     pub root: RegexNode,
     pub sets: Vec<CharSet>,
     /// The name of each group. Group 0 is the whole match.
@@ -140,7 +140,7 @@ struct Parser<'a> {
 
 /// # Errors
 /// What is wrong with the pattern or not supported, and those of `charge`.
-pub fn parse(pattern: &str, ignores_case: bool, charge: ChargeFn<'_>) -> Result<RegexAst, String> {
+pub(crate) fn parse(pattern: &str, ignores_case: bool, charge: ChargeFn<'_>) -> Result<RegexAst, String> {
     let bits = "iu".chars().filter(|_| ignores_case).filter_map(Flags::bit);
     let mut parser = Parser {
         letters: expand_quotes(pattern),

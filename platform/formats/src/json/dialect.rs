@@ -44,7 +44,7 @@ impl Dialect {
     };
 
     /// The dialect that the console and the command line print and accept.
-    pub const PEOPLE: Dialect = Dialect {
+    pub(crate) const PEOPLE: Dialect = Dialect {
         decimals: DecimalFormat::Text,
         is_plain: true,
         is_typed: true,

@@ -14,7 +14,7 @@ mod write;
 pub use dialect::{DecimalFormat, Dialect, ONE_OF};
 pub use envelope::{JsonConverter, free_value, to_json};
 pub use raw::text_of;
-pub use read::read;
+pub(crate) use read::read;
 pub use schemaless::read_schemaless;
 pub use tree::Json;
 pub use write::{show, write, write_string};

@@ -18,7 +18,7 @@ const QUOTED_MAX: usize = 100;
 ///
 /// # Errors
 /// Names the value that does not fit the schema.
-pub fn read(
+pub(crate) fn read(
     dialect: Dialect,
     mapping: &SchemaMapping,
     schema: &Schema,

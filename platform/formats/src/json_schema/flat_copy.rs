@@ -29,7 +29,7 @@ const PATTERN_BYTES_MAX: usize = 32 << 20;
 const SCOPE_DEPTH_MAX: usize = 32;
 
 /// The name of the copy in the library.
-pub const URL: &str = "klamm:///schema.json";
+pub(crate) const URL: &str = "klamm:///schema.json";
 
 /// Keywords without subschemas that constrain a value.
 const ASSERTIONS: &str = "type enum const format multipleOf maximum exclusiveMaximum minimum exclusiveMinimum maxLength \
@@ -38,7 +38,7 @@ const ASSERTIONS: &str = "type enum const format multipleOf maximum exclusiveMax
 
 /// The values to which the subschemas of a keyword apply.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Target {
+pub(crate) enum Target {
     SameValue,
     Items,
     NamedMember,
@@ -64,7 +64,7 @@ fn applicator(keyword: &str) -> Option<(Target, bool)> {
 
 /// What the count of steps needs to know of a subschema.
 #[derive(Default)]
-pub struct SubschemaCost {
+pub(crate) struct SubschemaCost {
     /// The steps of its own keywords.
     pub steps: usize,
     /// How often it reads a whole string, or each name or item.
@@ -84,12 +84,12 @@ fn is_linear(pattern: &str) -> bool {
 }
 
 /// A subschema that refers to the definition with this index.
-pub fn reference(index: usize) -> Value {
+pub(crate) fn reference(index: usize) -> Value {
     json!({ "$ref": format!("#/definitions/{index}") })
 }
 
 /// Makes the flat copy.
-pub struct SchemaFlattener<'a> {
+pub(crate) struct SchemaFlattener<'a> {
     documents: &'a [(&'a str, Value)],
     draft: Draft,
     index: ResourceIndex<'a, Value>,
@@ -109,7 +109,7 @@ pub struct SchemaFlattener<'a> {
 }
 
 impl<'a> SchemaFlattener<'a> {
-    pub fn new(documents: &'a [(&'a str, Value)], draft: Draft) -> SchemaFlattener<'a> {
+    pub(crate) fn new(documents: &'a [(&'a str, Value)], draft: Draft) -> SchemaFlattener<'a> {
         SchemaFlattener {
             documents,
             draft,
@@ -129,7 +129,7 @@ impl<'a> SchemaFlattener<'a> {
     }
 
     /// The index of a subschema that one in this scope applies.
-    pub fn index_of(&mut self, scope: usize, subschema: &'a Value) -> usize {
+    pub(crate) fn index_of(&mut self, scope: usize, subschema: &'a Value) -> usize {
         let resource = self.index.resource_of(subschema);
         let scope = resource.map_or(scope, |resource| self.enter(scope, resource));
         *self
@@ -192,7 +192,11 @@ impl<'a> SchemaFlattener<'a> {
     }
 
     /// A subschema's constraints, with references in place of its own subschemas.
-    pub fn copy(&mut self, scope: usize, subschema: &'a Value) -> Result<(Value, SubschemaCost), String> {
+    pub(crate) fn copy(
+        &mut self,
+        scope: usize,
+        subschema: &'a Value,
+    ) -> Result<(Value, SubschemaCost), String> {
         let mut cost = SubschemaCost {
             steps: 1,
             scans: 1,

@@ -4,7 +4,7 @@
 use crate::data::{Kind, Schema};
 use crate::json::{Json, ONE_OF};
 
-pub fn from_model(schema: &Schema, has_numeric_decimals: bool) -> Result<Json, String> {
+pub(crate) fn from_model(schema: &Schema, has_numeric_decimals: bool) -> Result<Json, String> {
     JsonSchemaBuilder { has_numeric_decimals }.any(schema, None)
 }
 

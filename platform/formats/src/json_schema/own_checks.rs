@@ -17,13 +17,13 @@ use crate::ValueError;
 use crate::java_regex::{JavaRegex, StepLimit};
 
 /// How many different checks a schema may have.
-pub const OWN_CHECKS_MAX: usize = 256;
+pub(crate) const OWN_CHECKS_MAX: usize = 256;
 
 /// From here on, the library's doubles cannot tell an integer from the next one.
 const EXACT_DOUBLE_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// One constraint, which holds for values of other types.
-pub enum OwnCheck {
+pub(crate) enum OwnCheck {
     Pattern(String, Arc<JavaRegex>),
     /// A format's name, and its test.
     Format(String, fn(&str) -> bool),
@@ -40,7 +40,7 @@ pub enum OwnCheck {
 }
 
 /// A compiled schema with its own checks.
-pub struct CheckedSchemas {
+pub(crate) struct CheckedSchemas {
     pub schemas: Schemas,
     pub checks: Vec<OwnCheck>,
     /// The library's index for each subschema that a check applies.
@@ -61,7 +61,7 @@ thread_local! {
 
 impl CheckedSchemas {
     /// Runs a validation in which Java's patterns may take this many steps; `None` if they need more.
-    pub fn run<T>(self: &Arc<Self>, pattern_steps: usize, validate: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn run<T>(self: &Arc<Self>, pattern_steps: usize, validate: impl FnOnce() -> T) -> Option<T> {
         if self.checks.is_empty() {
             return Some(validate());
         }
@@ -132,7 +132,10 @@ impl ActiveValidation {
 
 /// The constraints of a subschema on numbers, unless the library gets them right. It divides doubles, by which 19.99 is no
 /// multiple of 0.01, and knows only its draft's form of an exclusive bound.
-pub fn number_limits(keywords: &Map<String, Value>, is_draft_4: bool) -> Option<Vec<(&'static str, Number)>> {
+pub(crate) fn number_limits(
+    keywords: &Map<String, Value>,
+    is_draft_4: bool,
+) -> Option<Vec<(&'static str, Number)>> {
     let number = |keyword: &str| keywords.get(keyword)?.as_number().cloned();
     let mut limits = Vec::from_iter(number("multipleOf").map(|factor| ("multipleOf", factor)));
     let mut is_needed = !limits.is_empty();
@@ -184,7 +187,7 @@ fn run_active(index: usize, value: &Value) -> Result<(), Box<dyn Error>> {
 }
 
 /// The format that runs the check with this index.
-pub fn format_of(index: usize) -> Format {
+pub(crate) fn format_of(index: usize) -> Format {
     macro_rules! table {
         ($($row:literal)*) => { [$(table!($row: 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15)),*] };
         ($row:literal: $($column:literal)*) => { [$(run_check::<$row, $column>),*] };
@@ -199,7 +202,7 @@ pub fn format_of(index: usize) -> Format {
 }
 
 /// The innermost error. Among the branches of a union, it is the one that has come furthest into the value.
-pub fn first_cause(error: &ValidationError<'_, '_>) -> ValueError {
+pub(crate) fn first_cause(error: &ValidationError<'_, '_>) -> ValueError {
     let causes = error.causes.iter().map(first_cause);
     causes
         .min_by_key(|cause| std::cmp::Reverse(cause.path.len()))

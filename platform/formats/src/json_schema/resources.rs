@@ -30,7 +30,7 @@ const BY_NAME: [&str; 6] = [
 const WITH_VALUES: [&str; 4] = ["enum", "const", "default", "examples"];
 
 /// The registry and the validator have different trees of JSON.
-pub trait JsonNode: Sized {
+pub(crate) trait JsonNode: Sized {
     /// An object's members, or an array's elements with empty names.
     fn children(&self) -> Vec<(&str, &Self)>;
 
@@ -73,7 +73,7 @@ impl JsonNode for Value {
     }
 }
 
-pub struct SchemaResource<'a, T> {
+pub(crate) struct SchemaResource<'a, T> {
     uri: String,
     /// The index of its document, which is also that of the document's own resource.
     pub document: usize,
@@ -84,7 +84,7 @@ pub struct SchemaResource<'a, T> {
     pub dynamic_anchors: BTreeMap<&'a str, &'a T>,
 }
 
-pub struct ResourceIndex<'a, T> {
+pub(crate) struct ResourceIndex<'a, T> {
     pub resources: Vec<SchemaResource<'a, T>>,
     by_uri: BTreeMap<String, usize>,
     /// By the address of each subschema.
@@ -93,7 +93,7 @@ pub struct ResourceIndex<'a, T> {
 
 impl<'a, T: JsonNode> ResourceIndex<'a, T> {
     /// `documents` has the schema, and then those that it may refer to, each with its name.
-    pub fn new(documents: &[(&str, &'a T)]) -> ResourceIndex<'a, T> {
+    pub(crate) fn new(documents: &[(&str, &'a T)]) -> ResourceIndex<'a, T> {
         let dialect = documents[0].1.member_text("$schema").unwrap_or_default();
         let mut index = ResourceIndex {
             resources: Vec::new(),
@@ -131,12 +131,12 @@ impl<'a, T: JsonNode> ResourceIndex<'a, T> {
     }
 
     /// The index of the resource that a subschema is in.
-    pub fn resource_of(&self, subschema: &T) -> Option<usize> {
+    pub(crate) fn resource_of(&self, subschema: &T) -> Option<usize> {
         self.by_subschema.get(&std::ptr::from_ref(subschema)).copied()
     }
 
     /// The resource that a URI without a fragment names, if it stands in this subschema.
-    pub fn find(&self, from: &T, uri: &str) -> Option<&SchemaResource<'a, T>> {
+    pub(crate) fn find(&self, from: &T, uri: &str) -> Option<&SchemaResource<'a, T>> {
         let own = &self.resources[self.resource_of(from)?];
         match uri {
             "" => Some(own),
@@ -194,7 +194,7 @@ impl<'a, T: JsonNode> ResourceIndex<'a, T> {
 }
 
 /// A URI without its fragment, and the fragment.
-pub fn split_fragment(uri: &str) -> (&str, &str) {
+pub(crate) fn split_fragment(uri: &str) -> (&str, &str) {
     uri.split_once('#').unwrap_or((uri, ""))
 }
 

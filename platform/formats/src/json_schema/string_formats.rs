@@ -10,7 +10,7 @@ use chrono::NaiveDate;
 use regex::Regex;
 
 /// How a format is checked.
-pub enum FormatRule {
+pub(crate) enum FormatRule {
     Library,
     Own(fn(&str) -> bool),
     /// The value is one of Java's patterns.
@@ -18,7 +18,7 @@ pub enum FormatRule {
 }
 
 /// `None` if any text has this format. From draft 2019-09 on, each format is only an annotation.
-pub fn rule_of(name: &str, draft: Draft) -> Option<FormatRule> {
+pub(crate) fn rule_of(name: &str, draft: Draft) -> Option<FormatRule> {
     let version = match draft {
         Draft::V4 => 4,
         Draft::V6 => 6,

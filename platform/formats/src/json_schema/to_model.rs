@@ -19,7 +19,7 @@ const SUBSCHEMAS_MAX: usize = 100_000;
 /// Maps a JSON Schema to the model. The first document is the schema, and the others are its named references. Also
 /// returns whether the values are plain JSON, with no decimal in base64, no time in microseconds, and no map stored as
 /// an array.
-pub fn to_model(documents: &[(&str, Json)]) -> (SchemaMapping, bool) {
+pub(crate) fn to_model(documents: &[(&str, Json)]) -> (SchemaMapping, bool) {
     let mut mapper = Mapper {
         documents,
         records: RecordDefinitions::new(),

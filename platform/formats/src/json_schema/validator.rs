@@ -37,7 +37,7 @@ const DEPTH_MAX: usize = 200;
 const SUBSCHEMAS_MAX: usize = 4_000;
 
 /// A schema that is compiled when the first value is validated: most users of a schema only read.
-pub struct LazyValidator {
+pub(crate) struct LazyValidator {
     /// Names and texts, the schema itself first.
     texts: Vec<(String, String)>,
     compiled: OnceLock<Result<CompiledSchema, String>>,
@@ -51,7 +51,7 @@ impl fmt::Debug for LazyValidator {
 }
 
 impl LazyValidator {
-    pub fn new(text: &str, references: &[(&str, &str)]) -> LazyValidator {
+    pub(crate) fn new(text: &str, references: &[(&str, &str)]) -> LazyValidator {
         let all = std::iter::once(("", text)).chain(references.iter().copied());
         LazyValidator {
             texts: all
@@ -66,12 +66,12 @@ impl LazyValidator {
         self.compiled.get_or_init(|| CompiledSchema::new(&self.texts))
     }
 
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.compiled().is_ok()
     }
 
     /// Why the schema is not usable, or which constraint is left out; only at the first call.
-    pub fn take_warning(&self) -> Option<&str> {
+    pub(crate) fn take_warning(&self) -> Option<&str> {
         let warning = match self.compiled() {
             Ok(schema) => schema.skipped.as_deref()?,
             Err(problem) => problem.as_str(),
@@ -79,7 +79,7 @@ impl LazyValidator {
         (!self.has_warned.swap(true, Ordering::Relaxed)).then_some(warning)
     }
 
-    pub fn validate(&self, text: &str) -> Result<(), ValueError> {
+    pub(crate) fn validate(&self, text: &str) -> Result<(), ValueError> {
         match self.compiled() {
             Ok(schema) => schema.validate(text),
             Err(problem) => Err(format!("no value can be validated with this schema: {problem:.500}").into()),

@@ -25,7 +25,7 @@ const MALFORMED: &str = "the bytes are no message of Protobuf";
 const REPLACED: usize = usize::MAX;
 
 /// The value of a message; `schema` is one of [`FileModel::messages`].
-pub fn decode(model: &FileModel, schema: &Schema, bytes: &[u8]) -> Result<Value, ValueError> {
+pub(crate) fn decode(model: &FileModel, schema: &Schema, bytes: &[u8]) -> Result<Value, ValueError> {
     let layout = model.layout(schema).ok_or("the schema has no such type")?;
     let mut reader = Reader {
         model,

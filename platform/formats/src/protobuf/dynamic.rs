@@ -9,7 +9,7 @@ use crate::meter::{self, TREE_MAP_BYTES, TREE_VALUE_BYTES, charge_bytes};
 /// The library decodes the content of this message when it writes JSON.
 const ANY: &str = "google.protobuf.Any";
 
-pub fn decode_dynamic(kind: MessageDescriptor, bytes: &[u8]) -> Result<DynamicMessage, String> {
+pub(crate) fn decode_dynamic(kind: MessageDescriptor, bytes: &[u8]) -> Result<DynamicMessage, String> {
     if meter::is_running() {
         // The library stops at malformed bytes too, and describes them.
         charge_message(Some(&kind), &mut { bytes }, 0);

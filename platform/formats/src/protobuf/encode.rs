@@ -16,7 +16,7 @@ use crate::error::ValueError;
 use crate::mapping::{index_of, mark};
 
 /// Appends a value of the mapping's root. After an error, `out` may have a part of it.
-pub fn encode(model: &FileModel, value: &Value, out: &mut Vec<u8>) -> Result<(), ValueError> {
+pub(crate) fn encode(model: &FileModel, value: &Value, out: &mut Vec<u8>) -> Result<(), ValueError> {
     let schema = model.mapping.root();
     let layout = model.layout(schema).ok_or("the schema has no such type")?;
     Writer { model, out }.message(layout, schema, value)

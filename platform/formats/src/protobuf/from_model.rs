@@ -6,7 +6,7 @@ use super::well_known::{DATE, DECIMAL, TIME, TIMESTAMP};
 use crate::data::{Kind, Schema, logical};
 
 /// A file whose first message is this struct.
-pub fn from_model(schema: &Schema, optionals: bool) -> Result<String, String> {
+pub(crate) fn from_model(schema: &Schema, optionals: bool) -> Result<String, String> {
     let mut names: Vec<String> = schema
         .name
         .as_deref()

@@ -15,11 +15,11 @@ use prost::encoding::{WireType, decode_varint};
 use prost_reflect::{FieldDescriptor, Kind as Wire, MessageDescriptor, Value as Proto};
 
 /// How deep `prost` lets messages and groups be nested.
-pub const DEPTH_MAX: usize = 100;
+pub(crate) const DEPTH_MAX: usize = 100;
 
 /// The encoding of one message type.
 #[derive(Debug)]
-pub struct MessageLayout {
+pub(crate) struct MessageLayout {
     pub kind: MessageDescriptor,
     /// In the order of their numbers.
     pub fields: Vec<FieldLayout>,
@@ -30,7 +30,7 @@ pub struct MessageLayout {
 }
 
 #[derive(Debug)]
-pub struct FieldLayout {
+pub(crate) struct FieldLayout {
     pub number: u32,
     pub wire: Wire,
     /// The wire type of a single value.
@@ -47,7 +47,7 @@ pub struct FieldLayout {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cardinality {
+pub(crate) enum Cardinality {
     Single,
     List { is_packed: bool },
     Map,
@@ -55,14 +55,14 @@ pub enum Cardinality {
 
 /// The encoded value that follows a field's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WireValue<'a> {
+pub(crate) enum WireValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
 /// Returns the layouts of these messages at the same indexes, followed by the layouts of the other messages that they
 /// contain.
-pub fn layouts(mut kinds: Vec<MessageDescriptor>) -> Vec<MessageLayout> {
+pub(crate) fn layouts(mut kinds: Vec<MessageDescriptor>) -> Vec<MessageLayout> {
     let mut indexes = BTreeMap::new();
     for (at, kind) in kinds.iter().enumerate() {
         indexes.insert(kind.full_name().to_owned(), at);
@@ -109,7 +109,7 @@ impl MessageLayout {
     }
 
     /// The index of the field with a number.
-    pub fn position(&self, number: u32) -> Option<usize> {
+    pub(crate) fn position(&self, number: u32) -> Option<usize> {
         // Most messages count their fields from 1.
         let likely = (number as usize).wrapping_sub(1);
         match self.fields.get(likely) {
@@ -161,12 +161,12 @@ impl FieldLayout {
     }
 
     /// Whether its values are numbers, of which a list may be packed.
-    pub fn has_numbers(&self) -> bool {
+    pub(crate) fn has_numbers(&self) -> bool {
         !matches!(self.wire_type, WireType::LengthDelimited | WireType::StartGroup)
     }
 
     /// The content that a single value has if it is absent.
-    pub fn absent(&self) -> WireValue<'_> {
+    pub(crate) fn absent(&self) -> WireValue<'_> {
         match self.has_numbers() {
             true => WireValue::Number(self.default_number),
             false => WireValue::Bytes(&self.default_bytes),
@@ -174,7 +174,7 @@ impl FieldLayout {
     }
 
     /// Whether a reader gets an equal value if this one is left out. -0.0 equals 0.0.
-    pub fn is_implied(&self, content: WireValue) -> bool {
+    pub(crate) fn is_implied(&self, content: WireValue) -> bool {
         let default = self.default_number;
         match (&self.wire, content) {
             _ if self.has_presence || self.form != Cardinality::Single => false,
@@ -188,7 +188,7 @@ impl FieldLayout {
 }
 
 /// Takes the content of a field that is no group.
-pub fn take_content<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Option<WireValue<'a>> {
+pub(crate) fn take_content<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Option<WireValue<'a>> {
     Some(match wire_type {
         WireType::Varint => WireValue::Number(decode_varint(bytes).ok()?),
         WireType::ThirtyTwoBit => WireValue::Number(bytes.try_get_u32_le().ok()?.into()),
@@ -202,7 +202,7 @@ pub fn take_content<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Option<Wir
 }
 
 /// The bits that stand for a whole number of a type.
-pub fn bits(wire: &Wire, number: i64) -> u64 {
+pub(crate) fn bits(wire: &Wire, number: i64) -> u64 {
     match wire {
         Wire::Sint32 | Wire::Sint64 => (number << 1 ^ number >> 63).cast_unsigned(),
         _ => number.cast_unsigned(),
@@ -210,7 +210,7 @@ pub fn bits(wire: &Wire, number: i64) -> u64 {
 }
 
 /// The only field of `google.protobuf.Int32Value` and similar wrappers.
-pub fn wrapper_field(kind: &MessageDescriptor) -> Option<FieldDescriptor> {
+pub(crate) fn wrapper_field(kind: &MessageDescriptor) -> Option<FieldDescriptor> {
     let is_wrapper = kind.package_name() == "google.protobuf" && kind.fields().len() == 1;
     let field = kind.get_field_by_name("value");
     field.filter(|field| is_wrapper && !field.is_list() && field.kind().as_message().is_none())

@@ -139,7 +139,7 @@ impl MessageCodec {
     ///
     /// # Errors
     /// The first error.
-    pub fn parse_with(text: &str, references: &[(&str, &str)]) -> Result<MessageCodec, String> {
+    pub(crate) fn parse_with(text: &str, references: &[(&str, &str)]) -> Result<MessageCodec, String> {
         super::parse(text, references)?.messages()
     }
 
@@ -165,7 +165,8 @@ impl MessageCodec {
     ///
     /// # Errors
     /// Fails if the bytes do not fit the schema.
-    pub fn first_json(&self, value: &[u8]) -> Result<String, String> {
+    #[cfg(test)]
+    pub(crate) fn first_json(&self, value: &[u8]) -> Result<String, String> {
         self.show(self.first().ok_or(NO_MESSAGE)?, value)
     }
 

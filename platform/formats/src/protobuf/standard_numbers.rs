@@ -13,8 +13,8 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use crate::json::raw;
 
-pub const FLOAT_STAND_IN: f32 = f32::from_bits(0x8000_5a3d);
-pub const DOUBLE_STAND_IN: f64 = f64::from_bits(0x8000_0000_5a3d_c1e7);
+pub(crate) const FLOAT_STAND_IN: f32 = f32::from_bits(0x8000_5a3d);
+pub(crate) const DOUBLE_STAND_IN: f64 = f64::from_bits(0x8000_0000_5a3d_c1e7);
 
 /// A longer text is no whole number of 64 bits, whatever its form.
 const NUMBER_BYTES_MAX: usize = 100;
@@ -25,7 +25,7 @@ const DEPTH_MAX: usize = 100;
 const ANY: &str = "google.protobuf.Any";
 
 /// Rewrites such numbers in the JSON of a message. All else stays as it is, also if it does not fit.
-pub struct NumberRewriter<'a> {
+pub(crate) struct NumberRewriter<'a> {
     text: &'a str,
     /// The new text, and how much of the old one it covers.
     rewritten: (String, usize),
@@ -34,7 +34,7 @@ pub struct NumberRewriter<'a> {
 
 impl<'a> NumberRewriter<'a> {
     /// Returns the new text, and whether it has a stand-in; `None` if nothing has changed.
-    pub fn rewrite(kind: &MessageDescriptor, text: &'a str) -> Option<(String, bool)> {
+    pub(crate) fn rewrite(kind: &MessageDescriptor, text: &'a str) -> Option<(String, bool)> {
         let mut rewriter = NumberRewriter {
             text,
             rewritten: (String::new(), 0),
@@ -157,7 +157,7 @@ fn packed(any: &MessageDescriptor, type_url: &str) -> Option<MessageDescriptor> 
 
 /// Replaces each -0.0 outside packed lists by its stand-in in an encoded message, or the other way round. Returns whether
 /// there was any. Bytes that do not fit the message end the search.
-pub fn swap_negative_zeros(kind: &MessageDescriptor, bytes: &mut [u8], to_stand_in: bool) -> bool {
+pub(crate) fn swap_negative_zeros(kind: &MessageDescriptor, bytes: &mut [u8], to_stand_in: bool) -> bool {
     let mut swapper = ZeroSwapper {
         to_stand_in,
         has_swapped: false,

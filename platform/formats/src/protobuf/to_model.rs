@@ -26,7 +26,7 @@ pub enum MessageShape {
 
 /// A `.proto` file mapped to Connect's data model.
 #[derive(Debug)]
-pub struct FileModel {
+pub(crate) struct FileModel {
     pub mapping: SchemaMapping,
     /// A reference to each of the file's messages, by its full name.
     pub messages: BTreeMap<String, Schema>,
@@ -40,13 +40,13 @@ pub struct FileModel {
 
 /// The index of a field or a `oneof` in its [`MessageLayout`].
 #[derive(Debug)]
-pub enum FieldSource {
+pub(crate) enum FieldSource {
     Field(usize),
     OneOf(usize),
 }
 
 impl FileModel {
-    pub fn new(
+    pub(crate) fn new(
         file: &FileDescriptor,
         root: Option<&MessageDescriptor>,
         shape: MessageShape,
@@ -87,7 +87,7 @@ impl FileModel {
     }
 
     /// Returns the layout of the message that a schema refers to.
-    pub fn layout(&self, type_ref: &Schema) -> Option<&MessageLayout> {
+    pub(crate) fn layout(&self, type_ref: &Schema) -> Option<&MessageLayout> {
         self.layouts.get(index_of(type_ref)?)
     }
 }

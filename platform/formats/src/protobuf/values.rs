@@ -27,7 +27,7 @@ pub fn single_value(schema: &Schema, parts: &[Value]) -> Option<Result<(Arc<Sche
 
 /// The value of a time or a decimal from the fields of its message, in the unit or scale of `schema`. If that has no
 /// scale, a decimal keeps its own.
-pub fn logical_value(name: &str, parts: &[Value], schema: &Schema) -> Result<Value, ValueError> {
+pub(crate) fn logical_value(name: &str, parts: &[Value], schema: &Schema) -> Result<Value, ValueError> {
     use Value::{Bytes, Int};
     let in_units = |seconds: i64, nanos: i64| {
         let per_second = 1000 * schema.units_per_ms();
@@ -58,7 +58,7 @@ pub fn logical_value(name: &str, parts: &[Value], schema: &Schema) -> Result<Val
 }
 
 /// The fields of the message for a wrapper, a time or a decimal.
-pub fn message_fields(layout: &MessageLayout, schema: &Schema, value: &Value) -> Option<Vec<Value>> {
+pub(crate) fn message_fields(layout: &MessageLayout, schema: &Schema, value: &Value) -> Option<Vec<Value>> {
     let numbers = |numbers: &[i64]| numbers.iter().copied().map(Value::Int).collect();
     let seconds_and_nanos = |units: i64| {
         let per_second = 1000 * schema.units_per_ms();

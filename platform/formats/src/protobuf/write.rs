@@ -13,7 +13,7 @@ const NUMBER_MAX: i32 = 536_870_911;
 
 /// Writes a file. `sorted` sorts everything whose order has no meaning, by number and name. Messages keep their
 /// order, as records refer to them by index.
-pub fn file(file: &FileDescriptorProto, sorted: bool) -> String {
+pub(crate) fn file(file: &FileDescriptorProto, sorted: bool) -> String {
     let mut out = String::new();
     match file.syntax.as_deref() {
         Some("proto3") => out.push_str("syntax = \"proto3\";\n"),

@@ -29,7 +29,7 @@ static CODECS: LazyLock<[Codec; 3]> = LazyLock::new(|| {
 });
 
 /// No decoder panics, and what Avro or JSON Schema decodes can be encoded again.
-pub fn value(bytes: &[u8]) {
+pub(crate) fn value(bytes: &[u8]) {
     let body = bytes.to_vec().into();
     for codec in &*CODECS {
         let _ = codec.to_json(&body);

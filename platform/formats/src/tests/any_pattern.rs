@@ -7,7 +7,7 @@ const STEPS_MAX: usize = 20 << 20;
 
 /// The first line is the pattern, and the rest is a text. Nothing panics, a whole match is also found by a search, and
 /// the index never hides a pattern that matches.
-pub fn pattern(bytes: &[u8]) {
+pub(crate) fn pattern(bytes: &[u8]) {
     let input = String::from_utf8_lossy(bytes);
     let (pattern, text) = input.split_once('\n').unwrap_or((&input, "aAb"));
     let limit = StepLimit::new(STEPS_MAX);

@@ -41,7 +41,7 @@ pub fn days(year: i64, month: u32, day: u32) -> Option<i64> {
 }
 
 /// The number of days in a month.
-pub fn month_length(year: i64, month: u32) -> u32 {
+pub(crate) fn month_length(year: i64, month: u32) -> u32 {
     (28..=31)
         .rfind(|day| days(year, month, *day).is_some())
         .unwrap_or(31)

@@ -5,7 +5,7 @@ use super::calendar::{civil, days};
 
 /// The fields of `SimpleDateFormat` that count in weeks, as they were parsed.
 #[derive(Default)]
-pub struct WeekFields {
+pub(crate) struct WeekFields {
     /// `Y`: the year of the week's Saturday.
     pub has_week_year: bool,
     /// `w`
@@ -20,7 +20,7 @@ pub struct WeekFields {
 
 impl WeekFields {
     /// The day, counted from 1970, for a text without a day of the month. `None` if there is no such week.
-    pub fn day(&self, year: i64, month: Option<u32>) -> Option<i64> {
+    pub(crate) fn day(&self, year: i64, month: Option<u32>) -> Option<i64> {
         let since_sunday = self.weekday.map_or(0, |weekday| weekday % 7);
         // A week year without a week or a month means its first week.
         let has_only_week_year = self.has_week_year && month.is_none();

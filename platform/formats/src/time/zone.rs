@@ -41,10 +41,10 @@ const ABBREVIATIONS: [(&str, &str); 22] = [
 ];
 
 /// What `SimpleDateFormat` prints for UTC with `zzzz`.
-pub const UTC_FULL_NAME: &str = "Coordinated Universal Time";
+pub(crate) const UTC_FULL_NAME: &str = "Coordinated Universal Time";
 
 /// To `SimpleDateFormat`, an abbreviation such as PST is a fixed offset, and not the zone with its summer time.
-pub fn fixed_abbreviation(text: &str) -> Option<Zone> {
+pub(crate) fn fixed_abbreviation(text: &str) -> Option<Zone> {
     let hours = match text.to_ascii_uppercase().as_str() {
         "PST" => -8,
         "PDT" | "MST" => -7,
@@ -121,7 +121,7 @@ impl Zone {
     }
 
     /// The abbreviation in use at a UTC time.
-    pub fn short_name(self, utc: i64) -> String {
+    pub(crate) fn short_name(self, utc: i64) -> String {
         match (self, DateTime::from_timestamp_millis(utc)) {
             (Zone::Named(zone), Some(at)) => {
                 let offset = zone.offset_from_utc_datetime(&at.naive_utc());
@@ -142,14 +142,14 @@ impl Zone {
 }
 
 /// An offset such as `+0200`, with `between` between hours and minutes.
-pub fn offset_text(seconds: i32, between: &str) -> String {
+pub(crate) fn offset_text(seconds: i32, between: &str) -> String {
     let sign = if seconds < 0 { '-' } else { '+' };
     let minutes = seconds.abs() / 60;
     format!("{sign}{:02}{between}{:02}", minutes / 60, minutes % 60)
 }
 
 /// Parses `+2`, `+02`, `+0200` and `+02:00` to seconds.
-pub fn parse_offset(text: &str) -> Option<i32> {
+pub(crate) fn parse_offset(text: &str) -> Option<i32> {
     let sign = match text.as_bytes().first()? {
         b'+' => 1,
         b'-' => -1,

@@ -8,12 +8,12 @@ mod schema;
 mod support;
 mod table;
 
-use serde_json::Value;
-
-use crate::object::{Kind, Object};
 pub use schema::schema;
+use serde_json::Value;
 use support::{FieldRows, MAP, Support, each_name, find};
 pub(crate) use table::CONSUMER_DEFAULTS;
+
+use crate::object::{Kind, Object};
 
 /// The names in an object that are not supported.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ fn covers(state: Support, path: &[&str]) -> bool {
 }
 
 impl FieldReport {
-    pub fn of(object: &Object) -> FieldReport {
+    pub(crate) fn of(object: &Object) -> FieldReport {
         let mut report = FieldReport::of_spec(object.id.kind, &object.json["spec"]);
         let applied = object.annotation(LAST_APPLIED);
         if let Some(applied) = applied.and_then(|applied| serde_json::from_str::<Value>(applied).ok()) {

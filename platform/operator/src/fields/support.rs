@@ -8,7 +8,7 @@ use crate::object::parse;
 
 /// How the operator treats a field, an annotation or a finalizer.
 #[derive(Clone, Copy)]
-pub enum Support {
+pub(crate) enum Support {
     /// It is taken, and its value is not checked here.
     Supported,
     /// A scalar, or a map whose keys the user chooses.
@@ -34,11 +34,11 @@ pub enum Support {
 }
 
 /// Names, separated by spaces, with their state.
-pub type FieldRows = &'static [(&'static str, Support)];
+pub(crate) type FieldRows = &'static [(&'static str, Support)];
 
 /// A type of JSON.
 #[derive(Clone, Copy)]
-pub struct JsonType {
+pub(crate) struct JsonType {
     /// Its name in a schema.
     pub name: &'static str,
     /// Its name in a sentence.
@@ -51,21 +51,21 @@ const fn plain(name: &'static str, words: &'static str, matches: fn(&Value) -> b
     Support::Plain(JsonType { name, words, matches })
 }
 
-pub const TEXT: Support = plain("string", "a string", Value::is_string);
-pub const TEXTS: Support = Support::List(&TEXT);
-pub const INTEGER: Support = plain("integer", "an integer", Value::is_i64);
-pub const NUMBER: Support = plain("number", "a number", Value::is_number);
-pub const FLAG: Support = plain("boolean", "true or false", Value::is_boolean);
-pub const MAP: Support = plain("object", "an object", Value::is_object);
+pub(crate) const TEXT: Support = plain("string", "a string", Value::is_string);
+pub(crate) const TEXTS: Support = Support::List(&TEXT);
+pub(crate) const INTEGER: Support = plain("integer", "an integer", Value::is_i64);
+pub(crate) const NUMBER: Support = plain("number", "a number", Value::is_number);
+pub(crate) const FLAG: Support = plain("boolean", "true or false", Value::is_boolean);
+pub(crate) const MAP: Support = plain("object", "an object", Value::is_object);
 
 /// Each name of some rows with its state.
-pub fn each_name(rows: FieldRows) -> impl Iterator<Item = (&'static str, Support)> {
+pub(crate) fn each_name(rows: FieldRows) -> impl Iterator<Item = (&'static str, Support)> {
     rows.iter()
         .flat_map(|(names, state)| names.split(' ').map(move |name| (name, *state)))
 }
 
 /// The state of a name.
-pub fn find(rows: FieldRows, name: &str) -> Option<Support> {
+pub(crate) fn find(rows: FieldRows, name: &str) -> Option<Support> {
     each_name(rows).find_map(|(known, state)| (known == name).then_some(state))
 }
 
@@ -73,6 +73,6 @@ pub fn find(rows: FieldRows, name: &str) -> Option<Support> {
 ///
 /// # Errors
 /// The end of a sentence about a field of the wrong type.
-pub fn understood<T: DeserializeOwned + Serialize>(value: &Value) -> Result<Value, String> {
+pub(crate) fn understood<T: DeserializeOwned + Serialize>(value: &Value) -> Result<Value, String> {
     parse::<T>("is invalid", value).map(|typed| json!(typed))
 }

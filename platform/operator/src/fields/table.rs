@@ -14,7 +14,7 @@ use super::support::{FLAG, FieldRows, INTEGER, MAP, NUMBER, Support, TEXT, TEXTS
 use crate::object::Kind;
 
 /// The fields of a kind that users write.
-pub fn of(kind: Kind) -> Option<FieldRows> {
+pub(crate) fn of(kind: Kind) -> Option<FieldRows> {
     Some(match kind {
         Kind::Kafka => &[("spec", Has(KAFKA)), ("status", Has(KAFKA_STATUS))],
         Kind::NodePool => &[("spec", Has(POOL)), ("status", Has(POOL_STATUS))],
@@ -49,7 +49,7 @@ const INIT: (&str, Support) = (
 const NOT_WRITTEN: Support = WithoutEffect("the operator does not write it");
 
 /// Annotations on the resources, on their pods and on their Secrets.
-pub const ANNOTATIONS: FieldRows = &[
+pub(crate) const ANNOTATIONS: FieldRows = &[
     (
         "strimzi.io/managed strimzi.io/pause-reconciliation strimzi.io/manual-rolling-update strimzi.io/restart \
          strimzi.io/use-connector-resources strimzi.io/force-renew strimzi.io/force-replace strimzi.io/node-pools \
@@ -84,7 +84,7 @@ pub const ANNOTATIONS: FieldRows = &[
 ];
 
 /// Finalizers on the resources.
-pub const FINALIZERS: FieldRows = &[("strimzi.io/topic-operator", Supported)];
+pub(crate) const FINALIZERS: FieldRows = &[("strimzi.io/topic-operator", Supported)];
 
 const KAFKA: FieldRows = &[
     ("kafka", Required(&Has(BROKERS))),
@@ -798,7 +798,8 @@ fn producer_config(config: &Value) -> Support {
 }
 
 /// The settings in a bridge's `consumer.config` that decide which records an instance gets.
-pub const CONSUMER_DEFAULTS: [&str; 3] = ["auto.offset.reset", "enable.auto.commit", "isolation.level"];
+pub(crate) const CONSUMER_DEFAULTS: [&str; 3] =
+    ["auto.offset.reset", "enable.auto.commit", "isolation.level"];
 
 const CONNECTOR: FieldRows = &[
     ("class", TEXT),

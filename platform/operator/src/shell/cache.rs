@@ -10,14 +10,14 @@ use crate::object::{Kind, Object, ObjectId};
 
 /// The objects that belong to a cluster.
 #[derive(Default)]
-pub struct ObjectCache {
+pub(crate) struct ObjectCache {
     clusters: BTreeMap<ClusterKey, BTreeMap<ObjectId, Box<str>>>,
     homes: BTreeMap<ObjectId, ClusterKey>,
 }
 
 impl ObjectCache {
     /// Stores an object. Returns the affected clusters: two if its label now names another cluster.
-    pub fn upsert(&mut self, object: &Object) -> Vec<ClusterKey> {
+    pub(crate) fn upsert(&mut self, object: &Object) -> Vec<ClusterKey> {
         let (id, text) = (&object.id, Box::<str>::from(object.json.to_string()));
         let known = self.homes.get(id).and_then(|key| self.clusters.get(key)?.get(id));
         if known == Some(&text) {
@@ -38,7 +38,7 @@ impl ObjectCache {
     }
 
     /// Removes an object, and returns its cluster.
-    pub fn forget(&mut self, id: &ObjectId) -> Option<ClusterKey> {
+    pub(crate) fn forget(&mut self, id: &ObjectId) -> Option<ClusterKey> {
         let key = self.homes.remove(id)?;
         let objects = self.clusters.get_mut(&key)?;
         objects.remove(id);
@@ -49,17 +49,17 @@ impl ObjectCache {
     }
 
     /// The objects of a kind.
-    pub fn ids(&self, kind: Kind) -> Vec<ObjectId> {
+    pub(crate) fn ids(&self, kind: Kind) -> Vec<ObjectId> {
         self.homes.keys().filter(|id| id.kind == kind).cloned().collect()
     }
 
     /// Whether a cluster has any object.
-    pub fn has(&self, key: &ClusterKey) -> bool {
+    pub(crate) fn has(&self, key: &ClusterKey) -> bool {
         self.clusters.contains_key(key)
     }
 
     /// The objects of a cluster.
-    pub fn of(&self, key: &ClusterKey) -> BTreeMap<ObjectId, Object> {
+    pub(crate) fn of(&self, key: &ClusterKey) -> BTreeMap<ObjectId, Object> {
         let own = self.clusters.get(key).into_iter().flatten();
         let own = own.filter_map(|(id, text)| Object::new(id.kind, serde_json::from_str(text).ok()?));
         own.map(|object| (object.id.clone(), object)).collect_map()

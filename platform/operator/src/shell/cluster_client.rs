@@ -33,7 +33,7 @@ use crate::{connect, connectors, health, http_ports, login, topics};
 const SCRAM_SHA_512: i8 = 2;
 
 /// A client of one cluster's brokers and of its Connect.
-pub struct ClusterClient {
+pub(crate) struct ClusterClient {
     namespace: String,
     cluster: String,
     admin: Option<Admin>,
@@ -45,7 +45,7 @@ pub struct ClusterClient {
 
 impl ClusterClient {
     /// Creates a client that connects on first use.
-    pub fn new(namespace: &str, cluster: &str) -> ClusterClient {
+    pub(crate) fn new(namespace: &str, cluster: &str) -> ClusterClient {
         ClusterClient {
             namespace: namespace.to_owned(),
             cluster: cluster.to_owned(),
@@ -57,7 +57,7 @@ impl ClusterClient {
 
     /// Adds the state that the cluster's brokers and Connect report, if they are running. `context` says
     /// which brokers are in sync.
-    pub async fn observe(&mut self, context: &mut Context, observed: &mut ObservedState) {
+    pub(crate) async fn observe(&mut self, context: &mut Context, observed: &mut ObservedState) {
         (context.health, context.cluster_health) =
             join(pod_problems(context, observed), cluster_health(context, observed)).await;
         (context.behind, context.connect_error) = (BTreeSet::new(), None);
@@ -95,7 +95,7 @@ impl ClusterClient {
     }
 
     /// Closes the connections to the brokers, until they are needed again.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         (self.admin, self.connect) = (None, None);
     }
 
@@ -258,7 +258,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// The cluster's error, if it refuses the request.
-    pub async fn elect(&self, partitions: Vec<TopicPartition>) -> Result<(), String> {
+    pub(crate) async fn elect(&self, partitions: Vec<TopicPartition>) -> Result<(), String> {
         match &self.admin {
             Some(admin) if !partitions.is_empty() => {
                 let elected = admin.elect_preferred(partitions).await;
@@ -272,7 +272,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// The cluster's error, if it refuses the change.
-    pub async fn change(&mut self, change: Change) -> Result<(), String> {
+    pub(crate) async fn change(&mut self, change: Change) -> Result<(), String> {
         match change {
             Change::CreateConnector { name, config, state } => {
                 let made = json!({ "name": name, "config": config, "initial_state": state });

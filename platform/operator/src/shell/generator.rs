@@ -21,7 +21,7 @@ use crate::secrets::{CertificateAndKey, SecretGenerator};
 const STORE_ROUNDS: u32 = 2048;
 
 /// Generates keys, certificates and passwords from the system's random numbers.
-pub struct RandomGenerator;
+pub(crate) struct RandomGenerator;
 
 impl SecretGenerator for RandomGenerator {
     fn authority(

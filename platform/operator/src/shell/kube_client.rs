@@ -13,19 +13,19 @@ use crate::plan::{ObservedState, Step};
 use crate::racks::RACK;
 
 /// A client of the Kubernetes API server.
-pub struct KubeClient {
+pub(crate) struct KubeClient {
     client: kube::Client,
     resources: BTreeMap<Kind, ApiResource>,
 }
 
 impl KubeClient {
     /// Creates a client for these kinds.
-    pub fn new(client: kube::Client, resources: BTreeMap<Kind, ApiResource>) -> KubeClient {
+    pub(crate) fn new(client: kube::Client, resources: BTreeMap<Kind, ApiResource>) -> KubeClient {
         KubeClient { client, resources }
     }
 
     /// Whether the API server has a kind.
-    pub fn has_kind(&self, kind: Kind) -> bool {
+    pub(crate) fn has_kind(&self, kind: Kind) -> bool {
         self.resources.contains_key(&kind)
     }
 
@@ -36,7 +36,7 @@ impl KubeClient {
     }
 
     /// Fetches an object that is not watched.
-    pub async fn get(&self, id: &ObjectId) -> Result<Option<Object>, String> {
+    pub(crate) async fn get(&self, id: &ObjectId) -> Result<Option<Object>, String> {
         let found = self
             .api(id)?
             .get_opt(&id.name)
@@ -50,7 +50,11 @@ impl KubeClient {
     }
 
     /// The pods with these labels, as the API server has them at this moment.
-    pub async fn pods(&self, namespace: &str, labels: &str) -> Result<BTreeMap<ObjectId, Object>, String> {
+    pub(crate) async fn pods(
+        &self,
+        namespace: &str,
+        labels: &str,
+    ) -> Result<BTreeMap<ObjectId, Object>, String> {
         let api = self.api(&ObjectId::new(Kind::Pod, namespace, ""))?;
         let found = api.list(&ListParams::default().labels(labels)).await;
         let found = found.map_err(|error| error.to_string())?.items.into_iter();
@@ -59,7 +63,7 @@ impl KubeClient {
     }
 
     /// The `TLSRoute`s of a cluster, whoever has made them. No watch covers them.
-    pub async fn routes(&self, namespace: &str, cluster: &str) -> Result<Vec<Object>, String> {
+    pub(crate) async fn routes(&self, namespace: &str, cluster: &str) -> Result<Vec<Object>, String> {
         let api = self.api(&ObjectId::new(Kind::TlsRoute, namespace, "")).map_err(|_| {
             "the API server has no TLSRoute of gateway.networking.k8s.io/v1: install the Gateway API, and restart the operator"
         })?;
@@ -76,7 +80,11 @@ impl KubeClient {
     }
 
     /// The events that may say why pods of these StatefulSets are missing or have not started.
-    pub async fn events(&self, observed: &ObservedState, sets: &[&Object]) -> BTreeMap<ObjectId, Vec<Value>> {
+    pub(crate) async fn events(
+        &self,
+        observed: &ObservedState,
+        sets: &[&Object],
+    ) -> BTreeMap<ObjectId, Vec<Value>> {
         let objects = Vec::from_iter(sets.iter().flat_map(|set| health::unexplained(observed, set)));
         let mut events = BTreeMap::new();
         for object in objects {
@@ -101,7 +109,7 @@ impl KubeClient {
     }
 
     /// The labels of a Kubernetes node.
-    pub async fn node_labels(&self, name: &str) -> Result<Labels, String> {
+    pub(crate) async fn node_labels(&self, name: &str) -> Result<Labels, String> {
         let nodes: Api<DynamicObject> = Api::all_with(self.client.clone(), &ApiResource::erase::<Node>(&()));
         let found = nodes.get(name).await.map_err(|error| error.to_string())?;
         Ok(found.metadata.labels.unwrap_or_default())
@@ -113,7 +121,7 @@ impl KubeClient {
     /// # Errors
     /// The API server's error. It is not an error if the object has changed or was deleted meanwhile: a watch
     /// reports that.
-    pub async fn take(
+    pub(crate) async fn take(
         &self,
         owner_id: &ObjectId,
         step: Step,
@@ -193,7 +201,7 @@ impl KubeClient {
 }
 
 /// The kind `TLSRoute`, if the API server has it.
-pub async fn discover_routes(client: &kube::Client) -> Result<Option<ApiResource>, String> {
+pub(crate) async fn discover_routes(client: &kube::Client) -> Result<Option<ApiResource>, String> {
     let routes = built_in(Kind::TlsRoute);
     let served = match client.list_api_group_resources(&routes.api_version).await {
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
@@ -204,7 +212,7 @@ pub async fn discover_routes(client: &kube::Client) -> Result<Option<ApiResource
 }
 
 /// Where the API server has a kind in this version.
-pub fn resource(kind: Kind, version: &str) -> ApiResource {
+pub(crate) fn resource(kind: Kind, version: &str) -> ApiResource {
     let api = kind.api();
     ApiResource {
         group: api.group.to_owned(),
@@ -219,12 +227,12 @@ pub fn resource(kind: Kind, version: &str) -> ApiResource {
 }
 
 /// The same for a kind with one version.
-pub fn built_in(kind: Kind) -> ApiResource {
+pub(crate) fn built_in(kind: Kind) -> ApiResource {
     resource(kind, kind.api().versions[0])
 }
 
 /// The few fields of a pod that the operator reads. The others would take memory, and wake workers when they change.
-pub fn trim_pod(pod: &Value) -> Value {
+pub(crate) fn trim_pod(pod: &Value) -> Value {
     let (of, status) = (&pod["metadata"], &pod["status"]);
     let annotations = of["annotations"].as_object().into_iter().flatten();
     let annotations =
@@ -267,7 +275,7 @@ pub fn trim_pod(pod: &Value) -> Value {
 }
 
 /// An error as a sentence for a status.
-pub fn message(error: kube::Error) -> String {
+pub(crate) fn message(error: kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message,
         error => error.to_string(),

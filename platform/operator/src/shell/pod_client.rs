@@ -28,7 +28,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBLEMS_MAX: usize = 3;
 
 /// An HTTP server, and how to connect and log in to it.
-pub struct HttpEndpoint {
+pub(crate) struct HttpEndpoint {
     /// `HOST:PORT`.
     pub address: String,
     pub dial: Arc<dyn Dial>,
@@ -36,14 +36,19 @@ pub struct HttpEndpoint {
 }
 
 /// A user of basic authentication.
-pub struct HttpLogin {
+pub(crate) struct HttpLogin {
     pub name: String,
     pub password: Secret,
 }
 
 impl HttpEndpoint {
     /// Sends a request, and returns the status and the body of the response.
-    pub async fn send(&self, method: &str, path: &str, json: Option<&str>) -> Result<(u16, Vec<u8>), String> {
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        json: Option<&str>,
+    ) -> Result<(u16, Vec<u8>), String> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -67,7 +72,7 @@ impl HttpEndpoint {
     }
 
     /// The problems of all nodes.
-    pub async fn cluster_health(&self) -> Result<Value, String> {
+    pub(crate) async fn cluster_health(&self) -> Result<Value, String> {
         match self.get("/health/cluster").await? {
             (200, report) => Ok(report),
             (401, _) if self.login.is_none() => Err(
@@ -80,7 +85,7 @@ impl HttpEndpoint {
     }
 
     /// The first problems in a broker's `/health`; `None` if it has none, or does not tell them.
-    pub async fn broker_problems(&self) -> Option<String> {
+    pub(crate) async fn broker_problems(&self) -> Option<String> {
         let (_, health) = self.get("/health").await.ok()?;
         let problems = health["problems"].as_array()?.iter();
         let problems = problems.filter(|each| each["name"] != "KlammNamesHidden");
@@ -91,7 +96,7 @@ impl HttpEndpoint {
 }
 
 /// The port at which the kubelet probes a pod. It is taken from the pod: during a change, pods differ.
-pub struct ProbePort {
+pub(crate) struct ProbePort {
     ip: String,
     pub number: u16,
     pub tls: bool,
@@ -99,7 +104,7 @@ pub struct ProbePort {
 
 impl ProbePort {
     /// The port of this name; `None` while the pod has no address.
-    pub fn of(pod: &Object, name: &str) -> Option<ProbePort> {
+    pub(crate) fn of(pod: &Object, name: &str) -> Option<ProbePort> {
         let (container, number) = health::container_port(pod, name)?;
         Some(ProbePort {
             ip: pod.text("/status/podIP")?.to_owned(),
@@ -137,7 +142,7 @@ impl ProbePort {
 
     /// Why a worker or a bridge cannot use its Kafka, if it cannot. The pod serves `local_path` by itself, and `kafka_path`
     /// with a request to Kafka. A pod that responds to neither has no known problem: a NetworkPolicy may hide it.
-    pub async fn kafka_problem(&self, local_path: &str, kafka_path: &str) -> Option<String> {
+    pub(crate) async fn kafka_problem(&self, local_path: &str, kafka_path: &str) -> Option<String> {
         match join(self.get(local_path), self.get(kafka_path)).await {
             (_, Ok((500.., error))) => error["message"].as_str().map(str::to_owned),
             (Ok(_), Err(_)) => Some("its Kafka does not respond".to_owned()),
@@ -146,7 +151,7 @@ impl ProbePort {
     }
 
     /// Why a worker of Connect is not healthy, if it is not.
-    pub async fn worker_problem(&self) -> Option<String> {
+    pub(crate) async fn worker_problem(&self) -> Option<String> {
         match self.get("/health").await {
             Ok((200, _)) => None,
             Ok((_, health)) => health["message"].as_str().map(str::to_owned),
@@ -157,18 +162,18 @@ impl ProbePort {
 
 /// The admin ports of brokers, by the names of their pods.
 #[derive(Default)]
-pub struct AdminPorts(BTreeMap<String, ProbePort>);
+pub(crate) struct AdminPorts(BTreeMap<String, ProbePort>);
 
 impl AdminPorts {
     /// Those of the pods of these pools.
-    pub fn of(observed: &ObservedState, pools: &[&Object]) -> AdminPorts {
+    pub(crate) fn of(observed: &ObservedState, pools: &[&Object]) -> AdminPorts {
         let pods = pools.iter().flat_map(|pool| health::pods_of(observed, pool));
         let ports = pods.filter_map(|pod| Some((pod.id.name.clone(), ProbePort::of(pod, ADMIN.name)?)));
         AdminPorts(ports.collect_map())
     }
 
     /// Asks all brokers at once whether they are in sync.
-    pub async fn sync_states(&self) -> BTreeMap<String, SyncState> {
+    pub(crate) async fn sync_states(&self) -> BTreeMap<String, SyncState> {
         let states = join_all(self.0.values().map(ProbePort::sync_state)).await;
         self.0.keys().cloned().zip(states).collect_map()
     }

@@ -56,7 +56,7 @@ struct Worker {
 }
 
 /// Works until its task is aborted.
-pub async fn run(
+pub(crate) async fn run(
     shared: Arc<SharedState>,
     kube_client: Arc<KubeClient>,
     key: ClusterKey,

@@ -11,16 +11,16 @@ use klamm_operator::plan::{
 };
 use klamm_operator::reconcile;
 use klamm_operator::secrets::{CertificateAndKey, DAY_MS, SecretGenerator};
-pub use pods::Fault;
+pub(crate) use pods::Fault;
 use serde_json::{Value, json};
 
 /// Numbers from a seed (splitmix64).
 #[derive(Clone)]
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
     /// One below `end`.
-    pub fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         usize::try_from(klamm_protocol::split_mix(&mut self.0) % end as u64).unwrap()
     }
 }
@@ -30,7 +30,7 @@ impl Random {
 struct CountingGenerator(u32);
 
 /// One that this key has signed.
-pub fn certificate(signer: &str, hosts: &[String], now_ms: i64, days: i64) -> String {
+pub(crate) fn certificate(signer: &str, hosts: &[String], now_ms: i64, days: i64) -> String {
     format!("|{}|{signer}|{hosts:?}\n", now_ms + days * DAY_MS)
 }
 
@@ -81,7 +81,7 @@ impl SecretGenerator for CountingGenerator {
 
 /// The brokers of one cluster.
 #[derive(Clone, Default)]
-pub struct Brokers {
+pub(crate) struct Brokers {
     /// What they know. Its `placement` has the brokers that run and the marks, and no partitions.
     pub inside: ReportedState,
     /// Brokers that have run, and were not unregistered since.
@@ -124,7 +124,7 @@ impl Brokers {
 
 /// All of it.
 #[derive(Clone)]
-pub struct FakeCluster {
+pub(crate) struct FakeCluster {
     /// What the API server has.
     pub objects: BTreeMap<ObjectId, Object>,
     /// What the operator has heard of that.
@@ -158,7 +158,7 @@ pub struct FakeCluster {
 
 impl FakeCluster {
     /// An empty one.
-    pub fn new(seed: u64) -> FakeCluster {
+    pub(crate) fn new(seed: u64) -> FakeCluster {
         FakeCluster {
             objects: BTreeMap::new(),
             heard: BTreeMap::new(),
@@ -179,7 +179,7 @@ impl FakeCluster {
     }
 
     /// Makes an object, or gives it these fields.
-    pub fn apply(&mut self, kind: Kind, mut desired: Value) {
+    pub(crate) fn apply(&mut self, kind: Kind, mut desired: Value) {
         desired["metadata"]["namespace"] = json!("default");
         let id = ObjectId::new(kind, "default", desired["metadata"]["name"].as_str().unwrap());
         self.version += 1;
@@ -199,7 +199,7 @@ impl FakeCluster {
     }
 
     /// Makes an object, or gives it this `spec` and no other fields there.
-    pub fn replace(&mut self, kind: Kind, desired: Value) {
+    pub(crate) fn replace(&mut self, kind: Kind, desired: Value) {
         let id = ObjectId::new(kind, "default", desired["metadata"]["name"].as_str().unwrap());
         if let Some(existing) = self
             .objects
@@ -212,7 +212,7 @@ impl FakeCluster {
     }
 
     /// Whether a certificate is valid now, by one of the trusted authorities that is valid too.
-    pub fn verifies(&self, shown: &str, trusted: &str) -> bool {
+    pub(crate) fn verifies(&self, shown: &str, trusted: &str) -> bool {
         let (ends_ms, signer) = read(shown);
         trusted
             .lines()
@@ -221,7 +221,7 @@ impl FakeCluster {
     }
 
     /// Asks an object to go.
-    pub fn delete(&mut self, id: &ObjectId) {
+    pub(crate) fn delete(&mut self, id: &ObjectId) {
         let Some(existing) = self.objects.get(id) else {
             return;
         };
@@ -240,7 +240,7 @@ impl FakeCluster {
     }
 
     /// What Kubernetes does by itself: pods become ready, and what belongs to nothing goes.
-    pub fn control(&mut self) {
+    pub(crate) fn control(&mut self) {
         let objects: Vec<Object> = self.objects.values().cloned().collect();
         let lives = |uid: &Value| {
             objects
@@ -290,7 +290,7 @@ impl FakeCluster {
     }
 
     /// The operator hears of some changes; of all with `everything`.
-    pub fn hear(&mut self, everything: bool) {
+    pub(crate) fn hear(&mut self, everything: bool) {
         let ids: Vec<ObjectId> = self.objects.keys().chain(self.heard.keys()).cloned().collect();
         for id in ids {
             if everything || self.random.below(2) == 0 {
@@ -303,7 +303,7 @@ impl FakeCluster {
     }
 
     /// What the operator would do now for a cluster.
-    pub fn plan(&mut self, cluster: &str) -> Plan {
+    pub(crate) fn plan(&mut self, cluster: &str) -> Plan {
         // The operator reads pods anew before it restarts one.
         let pods = self.objects.iter().filter(|(id, _)| id.kind == Kind::Pod);
         let own = self
@@ -348,7 +348,7 @@ impl FakeCluster {
     }
 
     /// Executes a plan. With `faulty`, steps fail, and the operator is killed between two of them.
-    pub fn carry_out(&mut self, plan: Plan, faulty: bool) {
+    pub(crate) fn carry_out(&mut self, plan: Plan, faulty: bool) {
         self.problems.clear();
         for (owner_id, step) in plan.steps {
             if faulty && self.random.below(20) == 0 {
@@ -408,7 +408,7 @@ impl FakeCluster {
     }
 
     /// The brokers of a cluster whose pods are to run.
-    pub fn pods(&self, cluster: &str) -> Vec<i32> {
+    pub(crate) fn pods(&self, cluster: &str) -> Vec<i32> {
         let pools = self.objects.values().filter(|object| {
             object.id.kind == Kind::StatefulSet
                 && object.is_of_brokers()
@@ -418,7 +418,7 @@ impl FakeCluster {
     }
 
     /// A client creates a topic with a partition for every broker, without the operator.
-    pub fn create_topic(&mut self, name: &str, replicas: i32) {
+    pub(crate) fn create_topic(&mut self, name: &str, replicas: i32) {
         let create = Change::CreateTopic {
             name: name.to_owned(),
             partitions: Some(5),

@@ -9,7 +9,7 @@ use super::FakeCluster;
 
 /// What is wrong with a broker, whichever pod it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Its container ends whenever it starts.
     Crashes,
     /// It runs and votes, but does not catch up with its partitions.
@@ -19,7 +19,7 @@ pub enum Fault {
 }
 
 /// The node ids that a StatefulSet asks for.
-pub fn ordinals(pool: &Object) -> std::ops::Range<i32> {
+pub(crate) fn ordinals(pool: &Object) -> std::ops::Range<i32> {
     let number = |value: &Value| i32::try_from(value.as_i64().unwrap_or(0)).unwrap();
     let first = number(&pool.json["spec"]["ordinals"]["start"]);
     first..first + number(&pool.json["spec"]["replicas"])
@@ -35,12 +35,12 @@ fn is_ready(pod: &Object) -> bool {
 
 impl FakeCluster {
     /// The brokers of a cluster that run.
-    pub fn alive(&self, cluster: &str) -> BTreeSet<i32> {
+    pub(crate) fn alive(&self, cluster: &str) -> BTreeSet<i32> {
         self.brokers(cluster, |_, fault| fault != Some(Fault::Crashes))
     }
 
     /// The brokers of a cluster that have every record of their partitions.
-    pub fn in_sync(&self, cluster: &str) -> BTreeSet<i32> {
+    pub(crate) fn in_sync(&self, cluster: &str) -> BTreeSet<i32> {
         self.brokers(cluster, |pod, fault| is_ready(pod) && fault.is_none())
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-pub fn takes(schema: &Value, value: &Value) -> bool {
+pub(crate) fn takes(schema: &Value, value: &Value) -> bool {
     let has_type = match schema["type"].as_str() {
         _ if schema["x-kubernetes-int-or-string"] == true => value.is_i64() || value.is_string(),
         Some("object") => value.is_object(),

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use crate::fake_cluster::FakeCluster;
 use crate::{check_cluster, connect, hikube, kafka, settle};
 
-pub fn get<'a>(fake: &'a FakeCluster, kind: Kind, name: &str) -> &'a Object {
+pub(crate) fn get<'a>(fake: &'a FakeCluster, kind: Kind, name: &str) -> &'a Object {
     &fake.objects[&ObjectId::new(kind, "default", name)]
 }
 
 /// Why an object is not ready; empty if it is.
-pub fn status_message<'a>(fake: &'a FakeCluster, kind: Kind, name: &str) -> &'a str {
+pub(crate) fn status_message<'a>(fake: &'a FakeCluster, kind: Kind, name: &str) -> &'a str {
     let ready = get(fake, kind, name).readiness();
     match ready["status"] == "True" {
         true => "",
@@ -21,11 +21,11 @@ pub fn status_message<'a>(fake: &'a FakeCluster, kind: Kind, name: &str) -> &'a 
     }
 }
 
-pub fn text(fake: &FakeCluster, secret: &str, name: &str) -> String {
+pub(crate) fn text(fake: &FakeCluster, secret: &str, name: &str) -> String {
     get(fake, Kind::Secret, secret).secret(name).unwrap()
 }
 
-pub fn change(fake: &mut FakeCluster, spec: &Value) {
+pub(crate) fn change(fake: &mut FakeCluster, spec: &Value) {
     fake.apply(
         Kind::Kafka,
         json!({ "metadata": { "name": "mine" }, "spec": spec }),
@@ -34,7 +34,7 @@ pub fn change(fake: &mut FakeCluster, spec: &Value) {
 }
 
 /// A cluster with these further fields, and a user with a certificate.
-pub fn running(seed: u64, spec: &Value) -> FakeCluster {
+pub(crate) fn running(seed: u64, spec: &Value) -> FakeCluster {
     let mut fake = FakeCluster::new(seed);
     fake.apply(Kind::Kafka, kafka(3, json!({})));
     fake.apply(

@@ -17,7 +17,7 @@ use crate::failure::{BAD_SETTING, DENIED, ProxyError, WRONG_STATE};
 use crate::limits;
 use crate::request::{BufferedRequest, JsonObject, missing, wrong};
 
-pub struct InstanceSettings {
+pub(crate) struct InstanceSettings {
     pub dialect: Dialect,
     pub format: EmbeddedFormat,
     pub start: TimeSpec,
@@ -30,7 +30,7 @@ pub struct InstanceSettings {
 }
 
 impl InstanceSettings {
-    pub fn of(body: &JsonObject<'_>, dialect: Dialect) -> Result<InstanceSettings, ProxyError> {
+    pub(crate) fn of(body: &JsonObject<'_>, dialect: Dialect) -> Result<InstanceSettings, ProxyError> {
         InstanceSettings::read(body, dialect).map_err(|failure| ProxyError {
             code: BAD_SETTING,
             ..failure
@@ -84,14 +84,14 @@ fn wait(requested_ms: u64) -> Duration {
     Duration::from_millis(requested_ms).min(limits::READ_WAIT)
 }
 
-pub struct ReadRequest {
+pub(crate) struct ReadRequest {
     pub wait: Option<Duration>,
     pub max_bytes: usize,
     /// The media types in `Accept`.
     pub accepted: Vec<String>,
 }
 
-pub enum InstanceCommand {
+pub(crate) enum InstanceCommand {
     /// To these topics, or to those that match.
     Subscribe(Vec<Str>, Option<TopicPattern>),
     Subscription,
@@ -108,7 +108,7 @@ pub enum InstanceCommand {
 
 impl InstanceCommand {
     /// The call for a path below that of an instance.
-    pub fn of(
+    pub(crate) fn of(
         request: &BufferedRequest,
         path: &[&str],
         dialect: Dialect,

@@ -62,7 +62,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF: Duration = Duration::from_secs(1);
 
 /// A command, the session of its caller, and the channel for the response.
-pub type Request = (InstanceCommand, Arc<Session>, oneshot::Sender<HandlerResult>);
+pub(crate) type Request = (InstanceCommand, Arc<Session>, oneshot::Sender<HandlerResult>);
 
 #[derive(Clone)]
 enum SubscriptionState {
@@ -72,7 +72,7 @@ enum SubscriptionState {
     Assigned(BTreeMap<TopicPartition, i64>),
 }
 
-pub struct ConsumerInstance {
+pub(crate) struct ConsumerInstance {
     session: Arc<Session>,
     group: Str,
     settings: InstanceSettings,
@@ -104,7 +104,7 @@ fn consumer(session: &Session, settings: &InstanceSettings) -> Consumer {
 }
 
 impl ConsumerInstance {
-    pub fn new(
+    pub(crate) fn new(
         session: Arc<Session>,
         group: Str,
         settings: InstanceSettings,
@@ -126,7 +126,7 @@ impl ConsumerInstance {
     }
 
     /// Runs until the instance is deleted, has had no request for `idle`, its user's login has ended, or the server stops.
-    pub async fn run(mut self, mut requests: mpsc::Receiver<Request>, idle: Duration) {
+    pub(crate) async fn run(mut self, mut requests: mpsc::Receiver<Request>, idle: Duration) {
         let mut closing = self.closing.clone();
         let (mut ends_at, mut tick_at) = (Instant::now() + idle, Instant::now() + INTERVAL);
         while self.session.is_valid() && !*closing.borrow() {

@@ -48,7 +48,7 @@ struct InstanceHandle {
     requests: mpsc::Sender<Request>,
 }
 
-pub struct Instances {
+pub(crate) struct Instances {
     dialect: Dialect,
     peers: Arc<PeerFinder>,
     timeout: Duration,
@@ -60,7 +60,11 @@ pub struct Instances {
 }
 
 impl Instances {
-    pub fn new(config: &Config, truststore: Option<PathBuf>, closing: watch::Receiver<bool>) -> Instances {
+    pub(crate) fn new(
+        config: &Config,
+        truststore: Option<PathBuf>,
+        closing: watch::Receiver<bool>,
+    ) -> Instances {
         Instances {
             dialect: config.dialect,
             peers: Arc::new(PeerFinder::new(config.peers.clone(), truststore)),
@@ -77,7 +81,7 @@ impl Instances {
     }
 
     /// Handles a request for a path below `/consumers`.
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         request: &BufferedRequest,
         path: &[&str],
@@ -228,12 +232,12 @@ impl Instances {
     }
 
     /// Whether this node has an instance that another one asks for.
-    pub fn holds(&self, id: &str, headers: &HeaderMap) -> bool {
+    pub(crate) fn holds(&self, id: &str, headers: &HeaderMap) -> bool {
         !self.peers.is_own_query(headers) && self.find(id).is_some()
     }
 
     /// Waits until all instances have ended.
-    pub async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         let held = std::mem::take(&mut *lock(&self.held));
         for held in held.into_values() {
             held.requests.closed().await;

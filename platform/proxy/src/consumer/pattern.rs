@@ -16,17 +16,17 @@ const MATCHING_STEPS_BASE: usize = 4 << 20;
 const MATCHING_STEPS_PER_TOPIC: usize = 30_000;
 
 #[derive(Clone)]
-pub struct TopicPattern(Arc<JavaRegex>);
+pub(crate) struct TopicPattern(Arc<JavaRegex>);
 
 impl TopicPattern {
-    pub fn new(text: &str) -> Result<TopicPattern, ProxyError> {
+    pub(crate) fn new(text: &str) -> Result<TopicPattern, ProxyError> {
         let limit = StepLimit::new(COMPILING_STEPS_MAX);
         let regex = JavaRegex::new(text, &|steps| limit.charge(steps)).map_err(invalid)?;
         Ok(TopicPattern(Arc::new(regex)))
     }
 
     /// The names that it matches as a whole.
-    pub fn select(&self, names: Vec<Str>) -> Result<Vec<Str>, ProxyError> {
+    pub(crate) fn select(&self, names: Vec<Str>) -> Result<Vec<Str>, ProxyError> {
         let all = StepLimit::new(MATCHING_STEPS_BASE + MATCHING_STEPS_PER_TOPIC * names.len());
         let mut selected = Vec::new();
         for name in names {

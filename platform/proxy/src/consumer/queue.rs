@@ -15,7 +15,7 @@ use crate::failure::ProxyError;
 use crate::limits;
 
 #[derive(Default)]
-pub struct RecordQueue {
+pub(crate) struct RecordQueue {
     records: VecDeque<ConsumedRecord>,
     /// The sum of [`size`].
     bytes: usize,
@@ -27,7 +27,7 @@ pub struct RecordQueue {
 
 /// A response with the first records of a queue.
 #[derive(Default)]
-pub struct RenderedRecords {
+pub(crate) struct RenderedRecords {
     pub json: Vec<u8>,
     /// How many records it has.
     pub count: usize,
@@ -46,20 +46,20 @@ fn size(record: &ConsumedRecord) -> usize {
 }
 
 impl RecordQueue {
-    pub fn extend(&mut self, records: Vec<ConsumedRecord>) {
+    pub(crate) fn extend(&mut self, records: Vec<ConsumedRecord>) {
         self.records.extend(records);
         self.measure();
     }
 
     /// Whether a response of this size can be made, or the queue is as large as it may become.
-    pub fn has(&self, bytes: usize) -> bool {
+    pub(crate) fn has(&self, bytes: usize) -> bool {
         self.bytes >= bytes
             || self.weight >= limits::RESPONSE_BYTES
             || (self.weight > 0 && PROXY_RECORDS.is_short())
     }
 
     /// The offset of each partition's first record. No commit may pass it.
-    pub fn first_undelivered(&self) -> BTreeMap<TopicPartition, i64> {
+    pub(crate) fn first_undelivered(&self) -> BTreeMap<TopicPartition, i64> {
         let mut first = BTreeMap::new();
         let mut last = None;
         for record in &self.records {
@@ -73,7 +73,7 @@ impl RecordQueue {
     }
 
     /// Drops the records of a partition from an offset on.
-    pub fn forget(&mut self, (topic, partition): &TopicPartition, from: i64) {
+    pub(crate) fn forget(&mut self, (topic, partition): &TopicPartition, from: i64) {
         let stays = |record: &ConsumedRecord| {
             record.partition != *partition || record.topic != *topic || record.offset < from
         };
@@ -82,7 +82,7 @@ impl RecordQueue {
     }
 
     /// Whether one of the first `count` records is from this topic.
-    pub fn begins_with(&self, topic: &Str, count: usize) -> bool {
+    pub(crate) fn begins_with(&self, topic: &Str, count: usize) -> bool {
         self.records
             .iter()
             .take(count)
@@ -90,7 +90,7 @@ impl RecordQueue {
     }
 
     /// Drops the first `count` records, which a client has received.
-    pub fn remove_delivered(&mut self, count: usize) {
+    pub(crate) fn remove_delivered(&mut self, count: usize) {
         self.records.drain(..count);
         self.measure();
     }
@@ -108,7 +108,7 @@ impl RecordQueue {
 
     /// The first records, up to `max_bytes` but at least one. A partition with an unreadable record leaves the queue from
     /// there on, and the other partitions go on.
-    pub async fn render(&mut self, decoder: &mut Decoder<'_>, max_bytes: usize) -> RenderedRecords {
+    pub(crate) async fn render(&mut self, decoder: &mut Decoder<'_>, max_bytes: usize) -> RenderedRecords {
         let (mut made, mut bytes) = (RenderedRecords::default(), 0);
         made.json.push(b'[');
         while let Some(record) = self.records.get(made.count) {

@@ -38,7 +38,12 @@ impl PartitionLag {
 }
 
 /// Handles a GET for a path below `consumer-groups`.
-pub async fn serve(request: &BufferedRequest, path: &[&str], admin: &Admin, links: &Links) -> HandlerResult {
+pub(crate) async fn serve(
+    request: &BufferedRequest,
+    path: &[&str],
+    admin: &Admin,
+    links: &Links,
+) -> HandlerResult {
     let own = [&[GROUPS], path].concat();
     let names = match path.first() {
         Some(name) => vec![Str::from(*name)],

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::request::segment;
 use crate::response::{self, HandlerResult};
 
-pub struct Links {
+pub(crate) struct Links {
     /// The URL of the proxy.
     pub base: String,
     pub cluster: Str,
@@ -20,12 +20,12 @@ impl Links {
     }
 
     /// A link to a resource.
-    pub fn to(&self, path: &[&str]) -> Value {
+    pub(crate) fn to(&self, path: &[&str]) -> Value {
         json!({ "related": self.url(path) })
     }
 
     /// A resource with these members.
-    pub fn resource(&self, kind: &str, path: &[&str], members: Vec<(&str, Value)>) -> Value {
+    pub(crate) fn resource(&self, kind: &str, path: &[&str], members: Vec<(&str, Value)>) -> Value {
         // The steps of a resource's name are pairs, as in `topic=orders`.
         let steps = path.chunks(2).map(|step| match step {
             [kind, name] => format!("/{}={name}", kind.trim_end_matches('s')),
@@ -40,11 +40,11 @@ impl Links {
     }
 
     /// The response with all resources of a kind.
-    pub fn list(&self, kind: &str, path: &[&str], data: Vec<Value>) -> HandlerResult {
+    pub(crate) fn list(&self, kind: &str, path: &[&str], data: Vec<Value>) -> HandlerResult {
         list(kind, &self.url(path), data.into())
     }
 
-    pub fn all_clusters(&self, data: Value) -> HandlerResult {
+    pub(crate) fn all_clusters(&self, data: Value) -> HandlerResult {
         list("KafkaCluster", &format!("{}/v3/clusters", self.base), data)
     }
 }

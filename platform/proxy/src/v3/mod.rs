@@ -10,13 +10,13 @@ mod splitter;
 use serde_json::Value;
 
 use self::links::Links;
-pub use self::records::RecordStream;
+pub(crate) use self::records::RecordStream;
 use crate::callers::Session;
 use crate::failure::{NOT_FOUND, ProxyError};
 use crate::request::BufferedRequest;
 use crate::response::HandlerResult;
 
-pub fn check_cluster(session: &Session, id: &str) -> Result<(), ProxyError> {
+pub(crate) fn check_cluster(session: &Session, id: &str) -> Result<(), ProxyError> {
     match session.cluster().metadata().cluster_id.as_deref() {
         Some(own) if own == id => Ok(()),
         _ => Err(ProxyError::new(
@@ -27,7 +27,7 @@ pub fn check_cluster(session: &Session, id: &str) -> Result<(), ProxyError> {
 }
 
 /// Handles a request for a path below `/v3`.
-pub async fn serve(request: &BufferedRequest, path: &[&str], session: &Session) -> HandlerResult {
+pub(crate) async fn serve(request: &BufferedRequest, path: &[&str], session: &Session) -> HandlerResult {
     let admin = &session.admin;
     let cluster = admin.cluster().metadata().cluster_id.clone().unwrap_or_default();
     let links = Links {

@@ -34,14 +34,14 @@ const IN_FLIGHT: usize = 1024;
 /// A record that the producer has taken: its report so far, and its memory.
 type SubmittedRecord = Result<(PendingRecord, Value, FairPermit), ProxyError>;
 
-pub struct RecordStream {
+pub(crate) struct RecordStream {
     pub session: Arc<Session>,
     pub budget: ProduceBudget,
     pub topic: Str,
 }
 
 impl RecordStream {
-    pub async fn produce(self, request: Request, closing: watch::Receiver<bool>) -> HandlerResult {
+    pub(crate) async fn produce(self, request: Request, closing: watch::Receiver<bool>) -> HandlerResult {
         self.session.partitions(&self.topic, None).await?;
         let (sent, reported) = mpsc::channel(IN_FLIGHT);
         let (lines, body) = mpsc::channel(16);

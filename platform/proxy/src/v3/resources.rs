@@ -12,7 +12,12 @@ use crate::response::{self, HandlerResult};
 use crate::topics;
 
 /// Handles a request for a path below that of the cluster.
-pub async fn serve(request: &BufferedRequest, path: &[&str], admin: &Admin, links: &Links) -> HandlerResult {
+pub(crate) async fn serve(
+    request: &BufferedRequest,
+    path: &[&str],
+    admin: &Admin,
+    links: &Links,
+) -> HandlerResult {
     let one = |resource: Value| response::json(200, &resource);
     let (resource, owner) = match *path {
         ["topics", name, last, ..] if last.starts_with("configs") => {
@@ -87,7 +92,7 @@ pub async fn serve(request: &BufferedRequest, path: &[&str], admin: &Admin, link
     }
 }
 
-pub async fn cluster(admin: &Admin, links: &Links) -> Result<Value, ProxyError> {
+pub(crate) async fn cluster(admin: &Admin, links: &Links) -> Result<Value, ProxyError> {
     let controller = admin
         .cluster()
         .refresh(Some(&[]), false)

@@ -6,7 +6,7 @@ use crate::failure::{BAD_REQUEST, ProxyError, TOO_LARGE};
 use crate::limits;
 
 #[derive(Default)]
-pub struct JsonSplitter {
+pub(crate) struct JsonSplitter {
     bytes: BytesMut,
     /// How many of the bytes belong to the current object. The other fields are the scanner's state at that position.
     scanned: usize,
@@ -16,17 +16,17 @@ pub struct JsonSplitter {
 }
 
 impl JsonSplitter {
-    pub fn push(&mut self, chunk: &[u8]) {
+    pub(crate) fn push(&mut self, chunk: &[u8]) {
         self.bytes.extend_from_slice(chunk);
     }
 
     /// The bytes that [`JsonSplitter::next_object`] has not returned.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// The next object, if it is complete. Only its brackets are checked. After an error, the stream cannot go on.
-    pub fn next_object(&mut self) -> Result<Option<Bytes>, ProxyError> {
+    pub(crate) fn next_object(&mut self) -> Result<Option<Bytes>, ProxyError> {
         if self.scanned == 0 {
             // Spaces, or the bytes of a byte order mark.
             let is_gap = |byte: &&u8| byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(byte);

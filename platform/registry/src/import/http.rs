@@ -25,7 +25,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
 /// The address of a registry, and the login there.
 #[derive(Clone)]
-pub struct RegistryEndpoint {
+pub(crate) struct RegistryEndpoint {
     url: String,
     /// `HOST:PORT`.
     address: String,
@@ -37,7 +37,7 @@ pub struct RegistryEndpoint {
 
 /// Why a request has no result.
 #[derive(Debug, thiserror::Error)]
-pub enum RequestError {
+pub(crate) enum RequestError {
     /// The login is wrong, or lacks a right.
     #[error("{0}")]
     Denied(String),
@@ -49,7 +49,7 @@ pub enum RequestError {
 }
 
 impl RegistryEndpoint {
-    pub fn new(url: &str, settings: &BTreeMap<String, String>) -> Result<RegistryEndpoint, String> {
+    pub(crate) fn new(url: &str, settings: &BTreeMap<String, String>) -> Result<RegistryEndpoint, String> {
         // The messages leave the URL out, as it may have a password.
         let invalid = "one URL such as https://registry:8081 is expected";
         let parts = url.trim().split_once("://");
@@ -92,12 +92,12 @@ impl RegistryEndpoint {
         })
     }
 
-    pub fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
     /// It connects with its first request.
-    pub fn connection(&self) -> RegistryConnection {
+    pub(crate) fn connection(&self) -> RegistryConnection {
         RegistryConnection {
             client: Client::new(self.address.clone(), Arc::clone(&self.dial)),
             endpoint: self.clone(),
@@ -164,14 +164,14 @@ fn login_headers(user_info: Option<&str>, settings: &BTreeMap<String, String>) -
 }
 
 /// One connection to the registry.
-pub struct RegistryConnection {
+pub(crate) struct RegistryConnection {
     client: Client,
     endpoint: RegistryEndpoint,
 }
 
 impl RegistryConnection {
     /// The JSON at a path; `None` if there is no such thing, or the registry lacks that route.
-    pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, RequestError> {
+    pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, RequestError> {
         let url = format!("{}{path}", self.endpoint.url);
         let failed = |problem: String| RequestError::Failed(format!("{url}: {problem}"));
         let request = Request::get(format!("{}{path}", self.endpoint.base_path)).body(Default::default());

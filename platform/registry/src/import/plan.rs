@@ -19,7 +19,7 @@ use crate::state::{DeletedFilter, State};
 use crate::subject::{self, DEFAULT_CONTEXT};
 
 /// The records of one plan are one batch, which has to stay below the default of `max.message.bytes`.
-pub const BATCH_BYTES: usize = 256 << 10;
+pub(crate) const BATCH_BYTES: usize = 256 << 10;
 
 /// This registry gives out ids from this far above the source's, so that both can register schemas until the switch.
 const ID_MARGIN: i32 = 100_000;
@@ -37,7 +37,7 @@ struct ImportPlanner<'a> {
 }
 
 /// Plans about `bytes_max` of records. The caller plans again until there are none.
-pub fn plan(
+pub(crate) fn plan(
     state: &State,
     source: &RegistrySnapshot,
     copied: &CopiedVersions,

@@ -19,7 +19,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 
 /// What a registry had when it was read.
 #[derive(Clone, Debug, Default)]
-pub struct RegistrySnapshot {
+pub(crate) struct RegistrySnapshot {
     /// By subject and number, with the soft-deleted ones.
     pub versions: BTreeMap<String, BTreeMap<i32, SourceVersion>>,
     /// Of the registry (`None`), its contexts and its subjects.
@@ -29,7 +29,7 @@ pub struct RegistrySnapshot {
 }
 
 #[derive(Clone, Debug)]
-pub struct SourceVersion {
+pub(crate) struct SourceVersion {
     pub version: Version,
     /// Records may name such a schema by the hash of its text, which then must not change.
     pub has_guid: bool,
@@ -37,7 +37,7 @@ pub struct SourceVersion {
 
 /// The settings of exactly one scope, without inherited ones.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ScopeSettings {
+pub(crate) struct ScopeSettings {
     pub config: Option<Map<String, Value>>,
     pub mode: Option<String>,
 }
@@ -47,7 +47,7 @@ struct ModeResponse {
     mode: String,
 }
 
-pub async fn read(
+pub(crate) async fn read(
     endpoint: &RegistryEndpoint,
     earlier: &Arc<RegistrySnapshot>,
 ) -> Result<RegistrySnapshot, String> {

@@ -36,7 +36,7 @@ fn settings_of(state: &State, subject: &str) -> Vec<Record> {
 ///
 /// # Errors
 /// If it does not exist, or cannot be deleted.
-pub fn delete_version(state: &State, subject: &str, number: i32, permanent: bool) -> Decision<i32> {
+pub(crate) fn delete_version(state: &State, subject: &str, number: i32, permanent: bool) -> Decision<i32> {
     if !state.has(subject, DeletedFilter::WithDeleted) {
         return Err(RegistryError::SubjectNotFound(subject.to_owned()));
     }
@@ -79,7 +79,7 @@ pub fn delete_version(state: &State, subject: &str, number: i32, permanent: bool
 ///
 /// # Errors
 /// If it does not exist, or one of its versions cannot be deleted.
-pub fn delete_subject(state: &State, subject: &str, permanent: bool) -> Decision<Vec<i32>> {
+pub(crate) fn delete_subject(state: &State, subject: &str, permanent: bool) -> Decision<Vec<i32>> {
     if !state.has(subject, DeletedFilter::WithDeleted) {
         return Err(RegistryError::SubjectNotFound(subject.to_owned()));
     }
@@ -127,7 +127,7 @@ pub fn delete_subject(state: &State, subject: &str, permanent: bool) -> Decision
 ///
 /// # Errors
 /// If it has subjects.
-pub fn delete_context(state: &State, context: &str) -> Decision<()> {
+pub(crate) fn delete_context(state: &State, context: &str) -> Decision<()> {
     if state.has(&subject::join(context, ""), DeletedFilter::WithDeleted) {
         return Err(RegistryError::ContextNotEmpty(context.to_owned()));
     }
@@ -138,7 +138,7 @@ pub fn delete_context(state: &State, context: &str) -> Decision<()> {
 ///
 /// # Errors
 /// If the change is invalid.
-pub fn change_config(state: &State, scope: Option<&str>, change: &Json) -> Decision<Config> {
+pub(crate) fn change_config(state: &State, scope: Option<&str>, change: &Json) -> Decision<Config> {
     check_scope(scope)?;
     let current = state.config(scope).cloned().unwrap_or_default();
     let changed = current.changed(change).map_err(|invalid| match invalid {
@@ -157,7 +157,7 @@ pub fn change_config(state: &State, scope: Option<&str>, change: &Json) -> Decis
 ///
 /// # Errors
 /// If a subject has none.
-pub fn delete_config(state: &State, scope: Option<&str>) -> Decision<Config> {
+pub(crate) fn delete_config(state: &State, scope: Option<&str>) -> Decision<Config> {
     let config = match (state.config(scope), scope) {
         (Some(config), _) => config.clone(),
         (None, None) => state.config_for(None),
@@ -180,7 +180,7 @@ fn check_scope(scope: Option<&str>) -> Result<(), RegistryError> {
 ///
 /// # Errors
 /// If it is not allowed.
-pub fn change_mode(state: &State, scope: Option<&str>, mode: Mode, force: bool) -> Decision<()> {
+pub(crate) fn change_mode(state: &State, scope: Option<&str>, mode: Mode, force: bool) -> Decision<()> {
     check_scope(scope)?;
     let is_global = scope == Some(subject::join(GLOBAL_CONTEXT, "").as_str());
     if mode == Mode::Forward && !is_global {
@@ -219,7 +219,7 @@ pub fn change_mode(state: &State, scope: Option<&str>, mode: Mode, force: bool) 
 ///
 /// # Errors
 /// If a subject has none.
-pub fn delete_mode(state: &State, scope: Option<&str>, recursive: bool) -> Decision<Mode> {
+pub(crate) fn delete_mode(state: &State, scope: Option<&str>, recursive: bool) -> Decision<Mode> {
     let mode = match (state.mode(scope), scope) {
         (Some(mode), _) => mode,
         (None, None) => Mode::ReadWrite,

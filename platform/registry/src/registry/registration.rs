@@ -13,7 +13,7 @@ use crate::subject::{self, DEFAULT_CONTEXT};
 ///
 /// # Errors
 /// Why it is refused: because of the mode, the schema itself, or earlier versions.
-pub fn register(
+pub(crate) fn register(
     state: &State,
     subject: &str,
     mut candidate: SchemaCandidate,
@@ -87,7 +87,7 @@ pub fn register(
 
 /// The existing version that differs from the candidate only in `confluent:version`, unless the request names a version
 /// number.
-pub fn unchanged(
+pub(crate) fn unchanged(
     state: &State,
     subject: &str,
     mut candidate: SchemaCandidate,

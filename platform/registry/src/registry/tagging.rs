@@ -14,7 +14,7 @@ use crate::tags::{self, Tagged};
 /// The members about tags in a request with a schema.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Tagging {
+pub(crate) struct Tagging {
     schema_tags_to_add: Option<Vec<Tagged>>,
     schema_tags_to_remove: Option<Vec<Tagged>>,
     /// Whether the schema gets the tags of the subject's latest version.
@@ -28,13 +28,13 @@ impl Tagging {
     }
 
     /// Whether the schema stays as it was sent.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.changes().iter().all(|list| list.is_empty()) && self.propagate_schema_tags != Some(true)
     }
 
     /// Registers the schema with its tags, or finds it. As in Confluent's registry, a request that adds or removes tags
     /// makes a version each time.
-    pub fn register(
+    pub(crate) fn register(
         &self,
         state: &State,
         subject: &str,
@@ -52,7 +52,7 @@ impl Tagging {
     }
 
     /// The schema with its tags.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         state: &State,
         subject: &str,
@@ -79,7 +79,7 @@ impl Tagging {
 /// A request for a copy of a version with other tags, metadata or rules.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Retagging {
+pub(crate) struct Retagging {
     new_version: Option<i32>,
     tags_to_add: Option<Vec<Tagged>>,
     tags_to_remove: Option<Vec<Tagged>>,
@@ -91,7 +91,7 @@ pub struct Retagging {
 
 impl Retagging {
     /// The schema to register under `subject`.
-    pub fn of(
+    pub(crate) fn of(
         &self,
         state: &State,
         subject: &str,

@@ -6,7 +6,7 @@ use axum::http::Uri;
 use crate::subject::{self, ANY_CONTEXT, DEFAULT_CONTEXT};
 
 /// Moves a context at the beginning of a path into the subject, or into the parameters if the path has no subject.
-pub fn into_subject(mut request: Request) -> Request {
+pub(crate) fn into_subject(mut request: Request) -> Request {
     if let Some(uri) = rewrite_uri(request.uri()) {
         *request.uri_mut() = uri;
     }

@@ -3,7 +3,7 @@
 mod context;
 mod request;
 mod response;
-pub mod rights;
+pub(crate) mod rights;
 mod schemas;
 mod settings;
 mod subjects;
@@ -24,7 +24,7 @@ use self::rights::{AuthState, SubjectAuthorizer};
 use crate::store::Store;
 
 /// All paths. With `rights`, they check each user's permissions.
-pub fn router(store: Store, rights: Option<Arc<dyn SubjectAuthorizer>>) -> Router {
+pub(crate) fn router(store: Store, rights: Option<Arc<dyn SubjectAuthorizer>>) -> Router {
     let guard = AuthState {
         store: store.clone(),
         rights,
@@ -130,7 +130,7 @@ async fn empty() -> HandlerResult {
 }
 
 /// An error in the registry's format.
-pub fn refuse(status: StatusCode, message: &str) -> Response {
+pub(crate) fn refuse(status: StatusCode, message: &str) -> Response {
     let body = json!({ "error_code": status.as_u16(), "message": message });
     (status, [(header::CONTENT_TYPE, MEDIA_TYPES[0])], body.to_string()).into_response()
 }

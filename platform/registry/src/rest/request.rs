@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 use crate::error::RegistryError;
 
 /// The query parameters.
-pub type Parameters = Query<Vec<(String, String)>>;
+pub(crate) type Parameters = Query<Vec<(String, String)>>;
 
 /// Parses parameters like Java: anything but a boolean is false.
-pub trait QueryParams {
+pub(crate) trait QueryParams {
     fn text(&self, name: &str) -> Option<&str>;
     fn is_on(&self, name: &str) -> bool;
     /// The format to convert a schema to, which parses it.
@@ -60,13 +60,13 @@ impl QueryParams for [(String, String)] {
 }
 
 /// Parses the body of a request.
-pub fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, RegistryError> {
+pub(crate) fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, RegistryError> {
     serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
         .map_err(|error| RegistryError::BadRequest(format!("Cannot read the request: {error}")))
 }
 
 /// `latest`, -1, or a number from 1.
-pub fn version_number(raw: &str) -> Result<i32, RegistryError> {
+pub(crate) fn version_number(raw: &str) -> Result<i32, RegistryError> {
     if raw.trim().eq_ignore_ascii_case("latest") {
         return Ok(-1);
     }
@@ -79,7 +79,7 @@ pub fn version_number(raw: &str) -> Result<i32, RegistryError> {
 }
 
 /// Whether a client accepts unknown members. Old Java clients do not; newer ones declare that they do.
-pub fn accepts_unknown_members(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_unknown_members(headers: &HeaderMap) -> bool {
     let says =
         |name: &str, is: fn(&[u8]) -> bool| headers.get(name).is_some_and(|value| is(value.as_bytes()));
     says("confluent-accept-unknown-properties", |value| value == b"true")

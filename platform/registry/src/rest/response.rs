@@ -9,17 +9,17 @@ use crate::error::RegistryError;
 use crate::model::{SchemaContent, SchemaType, Version};
 
 /// Media types for responses, in the order of preference.
-pub const MEDIA_TYPES: [&str; 3] = [
+pub(crate) const MEDIA_TYPES: [&str; 3] = [
     "application/vnd.schemaregistry.v1+json",
     "application/vnd.schemaregistry+json",
     "application/json",
 ];
 
 /// The result of a handler.
-pub type HandlerResult = Result<JsonBody, RegistryError>;
+pub(crate) type HandlerResult = Result<JsonBody, RegistryError>;
 
 /// A body in JSON, or plain text.
-pub struct JsonBody(String);
+pub(crate) struct JsonBody(String);
 
 impl From<Value> for JsonBody {
     fn from(value: Value) -> JsonBody {
@@ -28,7 +28,7 @@ impl From<Value> for JsonBody {
 }
 
 /// Encodes a value as a response.
-pub fn reply(value: &impl Serialize) -> HandlerResult {
+pub(crate) fn reply(value: &impl Serialize) -> HandlerResult {
     serde_json::to_string(value)
         .map(JsonBody)
         .map_err(|error| RegistryError::Store(error.to_string()))
@@ -36,7 +36,7 @@ pub fn reply(value: &impl Serialize) -> HandlerResult {
 
 /// Encodes the first of these objects as a list, up to the one that makes it longer than `max` bytes. The others are never
 /// built.
-pub fn reply_within(
+pub(crate) fn reply_within(
     max: usize,
     items: impl Iterator<Item = Result<Map<String, Value>, RegistryError>>,
 ) -> HandlerResult {
@@ -72,7 +72,10 @@ impl IntoResponse for RegistryError {
 }
 
 /// The members of a response that describe a schema.
-pub fn describe(content: &SchemaContent, with_guid: bool) -> Result<Map<String, Value>, RegistryError> {
+pub(crate) fn describe(
+    content: &SchemaContent,
+    with_guid: bool,
+) -> Result<Map<String, Value>, RegistryError> {
     let mut members = Map::new();
     let mut put = |name: &str, value: Result<Value, serde_json::Error>| {
         let value = value.map_err(|error| RegistryError::Store(error.to_string()))?;
@@ -99,7 +102,10 @@ pub fn describe(content: &SchemaContent, with_guid: bool) -> Result<Map<String, 
 }
 
 /// The members of a response that describe a version.
-pub fn describe_version(version: &Version, with_guid: bool) -> Result<Map<String, Value>, RegistryError> {
+pub(crate) fn describe_version(
+    version: &Version,
+    with_guid: bool,
+) -> Result<Map<String, Value>, RegistryError> {
     let mut members = describe(&version.content, with_guid)?;
     members.insert("subject".to_owned(), (&*version.subject).into());
     members.insert("version".to_owned(), version.version.into());

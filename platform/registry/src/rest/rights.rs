@@ -69,7 +69,7 @@ pub trait SubjectAuthorizer: Send + Sync {
 
 /// The state of [`check`].
 #[derive(Clone)]
-pub struct AuthState {
+pub(crate) struct AuthState {
     pub store: Store,
     /// Authorizes the users that are configured for the HTTP port, as opposed to Kafka users.
     pub rights: Option<Arc<dyn SubjectAuthorizer>>,
@@ -77,7 +77,7 @@ pub struct AuthState {
 
 /// The user of a request, whose permissions are checked.
 #[derive(Clone)]
-pub enum Requester {
+pub(crate) enum Requester {
     PortUser(Arc<dyn SubjectAuthorizer>, Arc<str>, IpAddr),
     KafkaUser(Account),
 }
@@ -93,7 +93,7 @@ impl Requester {
         Some(Requester::PortUser(guard.rights.clone()?, user, from))
     }
 
-    pub fn may(&self, operation: Operation, subject: Option<&str>) -> bool {
+    pub(crate) fn may(&self, operation: Operation, subject: Option<&str>) -> bool {
         match self {
             Requester::PortUser(rights, user, from) => rights.allow(user, *from, operation, subject),
             Requester::KafkaUser(account) => {
@@ -103,7 +103,7 @@ impl Requester {
         }
     }
 
-    pub fn require(&self, operation: Operation, subject: Option<&str>) -> Result<(), RegistryError> {
+    pub(crate) fn require(&self, operation: Operation, subject: Option<&str>) -> Result<(), RegistryError> {
         if self.may(operation, subject) {
             return Ok(());
         }
@@ -117,7 +117,7 @@ impl Requester {
     }
 
     /// A schema is readable with any of its subjects. The refusal names none of them.
-    pub fn require_schema(&self, schema: &str, subjects: &[Arc<str>]) -> Result<(), RegistryError> {
+    pub(crate) fn require_schema(&self, schema: &str, subjects: &[Arc<str>]) -> Result<(), RegistryError> {
         if subjects
             .iter()
             .any(|subject| self.may(Operation::Read, Some(subject)))
@@ -132,13 +132,13 @@ impl Requester {
     }
 
     /// A schema shows the content of those that it refers to.
-    pub fn require_references(&self, candidate: &SchemaCandidate) -> Result<(), RegistryError> {
+    pub(crate) fn require_references(&self, candidate: &SchemaCandidate) -> Result<(), RegistryError> {
         let mut references = candidate.references.iter().flatten();
         references.try_for_each(|reference| self.require(Operation::Read, Some(&reference.subject)))
     }
 
     /// Begins a change for the audit log. Only a Kafka user may come without an HTTP request, as the owner of a query.
-    pub fn begin_change(requester: Option<&Requester>, what: String) -> PendingChange {
+    pub(crate) fn begin_change(requester: Option<&Requester>, what: String) -> PendingChange {
         let account = match requester {
             Some(Requester::KafkaUser(account)) => Some(account),
             Some(Requester::PortUser(..)) | None => None,
@@ -193,7 +193,7 @@ fn accessed_resource<'a>(
 }
 
 /// Checks the rights of a request's user, and writes changes to the audit log.
-pub async fn check(
+pub(crate) async fn check(
     State(guard): State<AuthState>,
     params: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,
@@ -297,7 +297,7 @@ fn denied(operation: Operation, resource_name: &str) -> RegistryError {
 }
 
 /// The subjects of the schema with this guid, or with this id in the context that a request for `subject` gets.
-pub fn subjects(state: &state::State, schema: &str, subject: Option<&str>) -> Vec<Arc<str>> {
+pub(crate) fn subjects(state: &state::State, schema: &str, subject: Option<&str>) -> Vec<Arc<str>> {
     let of = |context: &str, id| -> Vec<Arc<str>> {
         let versions = state.versions_of(context, id);
         versions.map(|version| Arc::clone(&version.subject)).collect()

@@ -26,11 +26,11 @@ const LISTED_MAX: usize = 1000;
 /// A response to `/schemas` ends with the version that makes it longer than this.
 const LISTED_BYTES: usize = 16 << 20;
 
-pub async fn types() -> HandlerResult {
+pub(crate) async fn types() -> HandlerResult {
     Ok(json!(["JSON", "PROTOBUF", "AVRO"]).into())
 }
 
-pub async fn all(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
+pub(crate) async fn all(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
     let listed = store.query(|state| {
         let filter = DeletedFilter::of(params.is_on("deleted"), false);
         let prefix = params.text("subjectPrefix").unwrap_or(subject::ANY_CONTEXT);
@@ -105,7 +105,7 @@ async fn query_by_id<T: Send + 'static>(
     store.query_or_parse(params.needs_parsing(), find).await
 }
 
-pub async fn by_id(
+pub(crate) async fn by_id(
     State(store): State<Store>,
     Path(id): Path<String>,
     Query(params): Parameters,
@@ -126,7 +126,7 @@ pub async fn by_id(
 }
 
 /// Applies `format`, `referenceFormat` and `findTags` to the description of a schema.
-pub fn apply_format_params(
+pub(crate) fn apply_format_params(
     members: &mut Map<String, Value>,
     state: &state::State,
     context: &str,
@@ -162,7 +162,7 @@ pub fn apply_format_params(
 }
 
 /// A schema in another format than the stored one.
-pub fn formatted(
+pub(crate) fn formatted(
     state: &state::State,
     context: &str,
     content: &SchemaContent,
@@ -173,7 +173,7 @@ pub fn formatted(
     Ok(parsed.formatted(format))
 }
 
-pub async fn text_by_id(
+pub(crate) async fn text_by_id(
     State(store): State<Store>,
     Path(id): Path<String>,
     Query(params): Parameters,
@@ -210,7 +210,7 @@ async fn versions(
     })
 }
 
-pub async fn subjects_by_id(
+pub(crate) async fn subjects_by_id(
     State(store): State<Store>,
     Path(id): Path<String>,
     Query(params): Parameters,
@@ -225,7 +225,7 @@ pub async fn subjects_by_id(
     reply(&params.page(subjects))
 }
 
-pub async fn versions_by_id(
+pub(crate) async fn versions_by_id(
     State(store): State<Store>,
     Path(id): Path<String>,
     Query(params): Parameters,
@@ -235,7 +235,7 @@ pub async fn versions_by_id(
     reply(&params.page(versions))
 }
 
-pub async fn by_guid(
+pub(crate) async fn by_guid(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -255,7 +255,7 @@ pub async fn by_guid(
     Ok(response.await?.into())
 }
 
-pub async fn ids_by_guid(State(store): State<Store>, Path(raw): Path<String>) -> HandlerResult {
+pub(crate) async fn ids_by_guid(State(store): State<Store>, Path(raw): Path<String>) -> HandlerResult {
     let guid = Guid::parse(&raw).ok_or_else(|| RegistryError::IdNotFound(raw.clone()))?;
     let response = store.query(|state| {
         let ids = state.contexts().filter_map(|context| {

@@ -10,9 +10,8 @@ use super::response::{HandlerResult, reply};
 use crate::config::LEVEL;
 use crate::error::RegistryError;
 use crate::record::{Config, Mode};
-use crate::registry;
 use crate::store::Store;
-use crate::subject;
+use crate::{registry, subject};
 
 /// The subject or context in a path; `None` for all.
 fn scope(raw: Option<Path<String>>) -> Option<String> {
@@ -20,7 +19,7 @@ fn scope(raw: Option<Path<String>>) -> Option<String> {
     scope.filter(|scope| !scope.is_empty())
 }
 
-pub async fn config(
+pub(crate) async fn config(
     State(store): State<Store>,
     raw: Option<Path<String>>,
     Query(params): Parameters,
@@ -42,7 +41,7 @@ fn with_level(mut config: Config) -> Config {
     config
 }
 
-pub async fn put_config(
+pub(crate) async fn put_config(
     State(store): State<Store>,
     raw: Option<Path<String>>,
     request_body: Bytes,
@@ -60,13 +59,13 @@ pub async fn put_config(
     reply(&changed)
 }
 
-pub async fn delete_config(State(store): State<Store>, raw: Option<Path<String>>) -> HandlerResult {
+pub(crate) async fn delete_config(State(store): State<Store>, raw: Option<Path<String>>) -> HandlerResult {
     let scope = scope(raw);
     let deleted = store.change(move |state| registry::delete_config(state, scope.as_deref()));
     reply(&with_level(deleted.await?))
 }
 
-pub async fn mode(
+pub(crate) async fn mode(
     State(store): State<Store>,
     raw: Option<Path<String>>,
     Query(params): Parameters,
@@ -82,7 +81,7 @@ pub async fn mode(
     Ok(json!({ "mode": mode.await? }).into())
 }
 
-pub async fn put_mode(
+pub(crate) async fn put_mode(
     State(store): State<Store>,
     raw: Option<Path<String>>,
     Query(params): Parameters,
@@ -102,7 +101,7 @@ pub async fn put_mode(
     Ok(json!({ "mode": mode }).into())
 }
 
-pub async fn delete_mode(
+pub(crate) async fn delete_mode(
     State(store): State<Store>,
     raw: Option<Path<String>>,
     Query(params): Parameters,
@@ -112,7 +111,7 @@ pub async fn delete_mode(
     Ok(json!({ "mode": deleted.await? }).into())
 }
 
-pub async fn contexts(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
+pub(crate) async fn contexts(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
     let contexts = store.query(|state| {
         let prefix = params.text("contextPrefix").unwrap_or_default();
         let contexts = state.contexts().filter(|context| context.starts_with(prefix));
@@ -121,7 +120,7 @@ pub async fn contexts(State(store): State<Store>, Query(params): Parameters) -> 
     reply(&contexts.await?)
 }
 
-pub async fn delete_context(State(store): State<Store>, Path(raw): Path<String>) -> HandlerResult {
+pub(crate) async fn delete_context(State(store): State<Store>, Path(raw): Path<String>) -> HandlerResult {
     let context = subject::context(&raw).map_err(RegistryError::BadRequest)?;
     store
         .change(move |state| registry::delete_context(state, &context))
@@ -129,7 +128,7 @@ pub async fn delete_context(State(store): State<Store>, Path(raw): Path<String>)
     Ok(json!({}).into())
 }
 
-pub async fn cluster_id(State(store): State<Store>) -> HandlerResult {
+pub(crate) async fn cluster_id(State(store): State<Store>) -> HandlerResult {
     let id = store.cluster().await?.metadata().cluster_id.clone();
     let clusters = json!({
         "kafka-cluster": id.as_deref().unwrap_or_default(),
@@ -138,11 +137,11 @@ pub async fn cluster_id(State(store): State<Store>) -> HandlerResult {
     Ok(json!({ "scope": { "path": [], "clusters": clusters } }).into())
 }
 
-pub async fn server_version() -> HandlerResult {
+pub(crate) async fn server_version() -> HandlerResult {
     Ok(json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "" }).into())
 }
 
 /// Extensions of Confluent's registry name themselves here.
-pub async fn deployment() -> HandlerResult {
+pub(crate) async fn deployment() -> HandlerResult {
     Ok(json!({ "attributes": [] }).into())
 }

@@ -39,7 +39,7 @@ fn missing(
     }
 }
 
-pub async fn all(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
+pub(crate) async fn all(State(store): State<Store>, Query(params): Parameters) -> HandlerResult {
     let filter = DeletedFilter::of(params.is_on("deleted"), params.is_on("deletedOnly"));
     let subjects = store.query(|state| {
         let subjects = state.with_prefix(params.text("subjectPrefix").unwrap_or(subject::ANY_CONTEXT));
@@ -53,7 +53,7 @@ pub async fn all(State(store): State<Store>, Query(params): Parameters) -> Handl
     reply(&subjects.await?)
 }
 
-pub async fn versions(
+pub(crate) async fn versions(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -110,7 +110,7 @@ fn find<'a>(
     found.ok_or_else(|| missing(state, &subject, filter, RegistryError::VersionNotFound(number)))
 }
 
-pub async fn version(
+pub(crate) async fn version(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     Query(params): Parameters,
@@ -126,7 +126,7 @@ pub async fn version(
     Ok(response.await?.into())
 }
 
-pub async fn text(
+pub(crate) async fn text(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     Query(params): Parameters,
@@ -148,7 +148,7 @@ pub async fn text(
     Ok(([(header::CONTENT_TYPE, MEDIA_TYPES[0])], text.await?).into_response())
 }
 
-pub async fn referenced_by(
+pub(crate) async fn referenced_by(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     Query(params): Parameters,
@@ -163,7 +163,7 @@ pub async fn referenced_by(
     reply(&ids.await?)
 }
 
-pub async fn with_metadata(
+pub(crate) async fn with_metadata(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -188,7 +188,7 @@ pub async fn with_metadata(
     Ok(response.await?.into())
 }
 
-pub async fn look_up(
+pub(crate) async fn look_up(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -221,7 +221,7 @@ pub async fn look_up(
     Ok(response.await?.into())
 }
 
-pub async fn register(
+pub(crate) async fn register(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -261,7 +261,7 @@ pub async fn register(
 }
 
 /// Registers a copy of a version with other tags.
-pub async fn retag(
+pub(crate) async fn retag(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     request_body: Bytes,
@@ -303,7 +303,7 @@ fn registration_response(
     Ok(Value::Object(members).into())
 }
 
-pub async fn delete(
+pub(crate) async fn delete(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -314,7 +314,7 @@ pub async fn delete(
     reply(&deleted.await?)
 }
 
-pub async fn delete_version(
+pub(crate) async fn delete_version(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     Query(params): Parameters,
@@ -326,7 +326,7 @@ pub async fn delete_version(
     reply(&deleted.await?)
 }
 
-pub async fn check_all(
+pub(crate) async fn check_all(
     State(store): State<Store>,
     Path(raw): Path<String>,
     Query(params): Parameters,
@@ -335,7 +335,7 @@ pub async fn check_all(
     check(&store, raw, None, &params, &request_body).await
 }
 
-pub async fn check_one(
+pub(crate) async fn check_one(
     State(store): State<Store>,
     Path((raw, number)): Path<(String, String)>,
     Query(params): Parameters,

@@ -20,7 +20,7 @@ use crate::value::{Value, decode_row, encode_row};
 const QUEUE_PREFIX: [u8; 2] = [0, 3];
 
 #[derive(Debug, Default)]
-pub struct StepBacklog {
+pub(crate) struct StepBacklog {
     prefix: Vec<u8>,
     /// The numbers of the deferred rows.
     queue: Range<i64>,
@@ -31,7 +31,7 @@ pub struct StepBacklog {
 }
 
 /// A row that a join has yet to process, or to finish.
-pub struct DeferredRow {
+pub(crate) struct DeferredRow {
     pub side: JoinSide,
     pub event: RowEvent,
     /// The store key of its next match; `None` if the join has not begun with it.
@@ -40,7 +40,7 @@ pub struct DeferredRow {
 
 impl StepBacklog {
     /// Finds the deferred rows of the step with this slot.
-    pub fn open(slot: usize, state: &mut dyn StateStore) -> StepBacklog {
+    pub(crate) fn open(slot: usize, state: &mut dyn StateStore) -> StepBacklog {
         let prefix = [&QUEUE_PREFIX[..], &[u8::try_from(slot).unwrap_or(u8::MAX)]].concat();
         let mut queue: Option<Range<i64>> = None;
         state.scan(&prefix, &prefix_end(&prefix), &mut |key, _| {
@@ -56,27 +56,27 @@ impl StepBacklog {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.closing.is_none()
     }
 
-    pub fn push_back(&mut self, row: &DeferredRow, state: &mut dyn StateStore) {
+    pub(crate) fn push_back(&mut self, row: &DeferredRow, state: &mut dyn StateStore) {
         state.put(self.key(self.queue.end), Some(row.encode()));
         self.queue.end += 1;
     }
 
     /// Stores the row that the step was working on.
-    pub fn push_front(&mut self, row: &DeferredRow, state: &mut dyn StateStore) {
+    pub(crate) fn push_front(&mut self, row: &DeferredRow, state: &mut dyn StateStore) {
         self.queue.start -= 1;
         state.put(self.key(self.queue.start), Some(row.encode()));
     }
 
-    pub fn front(&self, state: &mut dyn StateStore) -> Option<DeferredRow> {
+    pub(crate) fn front(&self, state: &mut dyn StateStore) -> Option<DeferredRow> {
         let number = self.queue.clone().next()?;
         DeferredRow::decode(&state.get(&self.key(number))?)
     }
 
-    pub fn pop_front(&mut self, state: &mut dyn StateStore) -> Option<DeferredRow> {
+    pub(crate) fn pop_front(&mut self, state: &mut dyn StateStore) -> Option<DeferredRow> {
         let row = self.front(state);
         let number = self.queue.next()?;
         state.put(self.key(number), None);
@@ -84,7 +84,7 @@ impl StepBacklog {
     }
 
     /// The store key at which a scan for due rows begins, if no row that was stored since the last scan is before `from`.
-    pub fn first_due(&self, from: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn first_due(&self, from: Vec<u8>) -> Vec<u8> {
         match &self.next_due {
             Some(next_due) if *next_due < from => next_due.clone(),
             _ => from,
@@ -99,7 +99,7 @@ impl StepBacklog {
 impl StepContext<'_> {
     /// Visits the entries from one key (inclusive) to another, until the output is large enough to be written. It visits at
     /// least one. Returns the key of the next entry, if any is left.
-    pub fn scan_until_full(
+    pub(crate) fn scan_until_full(
         &mut self,
         from: &[u8],
         to: &[u8],
@@ -130,7 +130,7 @@ impl StepContext<'_> {
 
     /// Visits a step's entries in the range `due`, whose windows have closed. Those that do not fit into the output are
     /// left to the step's backlog.
-    pub fn visit_due(
+    pub(crate) fn visit_due(
         &mut self,
         slot: usize,
         due: Range<Vec<u8>>,

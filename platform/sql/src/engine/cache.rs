@@ -13,7 +13,7 @@ const ENTRY_BYTES: usize = 256;
 
 /// The default cache has size 0 and forwards every row at once.
 #[derive(Debug, Default)]
-pub struct RecordCache {
+pub(crate) struct RecordCache {
     bytes_max: usize,
     bytes: usize,
     /// Each row with the number of its last change, and its size.
@@ -22,7 +22,7 @@ pub struct RecordCache {
 }
 
 impl RecordCache {
-    pub fn new(bytes_max: usize) -> RecordCache {
+    pub(crate) fn new(bytes_max: usize) -> RecordCache {
         RecordCache {
             bytes_max: bytes_max.min(BYTES_MAX),
             ..RecordCache::default()
@@ -30,12 +30,12 @@ impl RecordCache {
     }
 
     /// The approximate memory of its rows.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Takes the result rows out of `outputs`, and adds all cached rows if the cache is full.
-    pub fn absorb(&mut self, outputs: &mut Vec<TaskOutput>) {
+    pub(crate) fn absorb(&mut self, outputs: &mut Vec<TaskOutput>) {
         if self.bytes_max == 0 {
             return;
         }
@@ -67,7 +67,7 @@ impl RecordCache {
     }
 
     /// Takes all rows, in the order of their last changes.
-    pub fn flush(&mut self) -> Vec<TaskOutput> {
+    pub(crate) fn flush(&mut self) -> Vec<TaskOutput> {
         self.bytes = 0;
         let mut rows: Vec<_> = std::mem::take(&mut self.rows).into_values().collect();
         rows.sort_unstable_by_key(|(number, ..)| *number);

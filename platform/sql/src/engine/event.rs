@@ -8,11 +8,11 @@ use klamm_protocol::Str;
 use crate::value::{Row, Value};
 
 /// Headers of a record: names may repeat.
-pub type Headers = Arc<[(Str, Option<Bytes>)]>;
+pub(crate) type Headers = Arc<[(Str, Option<Bytes>)]>;
 
 /// A record from a topic.
 #[derive(Clone, Debug, Default)]
-pub struct InputRecord {
+pub(crate) struct InputRecord {
     pub partition: i32,
     pub offset: i64,
     pub timestamp: i64,
@@ -23,7 +23,7 @@ pub struct InputRecord {
 
 impl InputRecord {
     /// The approximate memory that it takes.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let headers = self
             .headers
@@ -35,17 +35,17 @@ impl InputRecord {
 
 /// The columns of a record's key and value, if the server has already decoded them with a schema from the registry.
 #[derive(Debug, Default)]
-pub struct DecodedRecord {
+pub(crate) struct DecodedRecord {
     pub key: Option<Row>,
     pub value: Option<Row>,
 }
 
 /// The bounds of a window. Its end is included only in sessions.
-pub type WindowBounds = (i64, i64);
+pub(crate) type WindowBounds = (i64, i64);
 
 /// The unit of data that passes between steps: a row of a stream, or a change of a table.
 #[derive(Clone, Debug)]
-pub struct RowEvent {
+pub(crate) struct RowEvent {
     pub key: Option<Vec<Value>>,
     pub window: Option<WindowBounds>,
     pub row: Option<Row>,
@@ -57,7 +57,7 @@ pub struct RowEvent {
 
 /// A result of a task.
 #[derive(Clone, Debug)]
-pub enum TaskOutput {
+pub(crate) enum TaskOutput {
     /// A row of the query's result.
     Row(RowEvent),
     /// A record for a repartition topic, which another task reads.
@@ -72,13 +72,13 @@ pub enum TaskOutput {
 
 /// Identifies one of the two inputs of a join step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JoinSide {
+pub(crate) enum JoinSide {
     Left,
     Right,
 }
 
 impl JoinSide {
-    pub fn other(self) -> JoinSide {
+    pub(crate) fn other(self) -> JoinSide {
         match self {
             JoinSide::Left => JoinSide::Right,
             JoinSide::Right => JoinSide::Left,

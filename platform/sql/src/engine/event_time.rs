@@ -19,13 +19,13 @@ const FUTURE_MS: i64 = 24 * 3_600_000;
 
 pub(super) const CLOSED_KEY_PREFIX: [u8; 2] = [0, 6];
 
-pub fn is_far_future(time_ms: i64, now_ms: i64) -> bool {
+pub(crate) fn is_far_future(time_ms: i64, now_ms: i64) -> bool {
     time_ms > now_ms.saturating_add(FUTURE_MS)
 }
 
 /// The source partition that a stream's row comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RowOrigin {
+pub(crate) struct RowOrigin {
     /// `None` if several tasks have mixed the rows, so that only their times order them.
     pub partition: Option<i32>,
     /// That partition's time at this row; `i64::MIN` if it is unknown.
@@ -47,7 +47,7 @@ impl Default for RowOrigin {
 
 /// The time up to which a task may close windows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watermark {
+pub(crate) struct Watermark {
     pub time_ms: i64,
     /// Under a GROUP BY on the key, the time of each source partition. It is empty until they are known.
     pub partitions_ms: Option<Arc<[i64]>>,
@@ -67,7 +67,7 @@ impl Default for Watermark {
 }
 
 impl Watermark {
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.time_ms < i64::MAX
     }
 

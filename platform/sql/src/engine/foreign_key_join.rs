@@ -41,7 +41,7 @@ pub(super) struct Subscriber {
 
 /// The indexes of the inputs that a join by a foreign key has beside its right table.
 #[derive(Clone, Copy, Debug)]
-pub struct ForeignKeyInputs {
+pub(crate) struct ForeignKeyInputs {
     pub left: usize,
     pub subscriptions: usize,
     pub responses: usize,
@@ -49,7 +49,7 @@ pub struct ForeignKeyInputs {
 
 impl Topology {
     /// A query has at most one join by a foreign key.
-    pub fn foreign_key_inputs(&self) -> Option<ForeignKeyInputs> {
+    pub(crate) fn foreign_key_inputs(&self) -> Option<ForeignKeyInputs> {
         self.inputs.iter().enumerate().find_map(|(left, input)| {
             let mut path = std::iter::successors(input.to, |(at, _)| self.steps[*at].to);
             let subscriber = path.find_map(|(at, _)| match &self.steps[at].action {
@@ -66,7 +66,7 @@ impl Topology {
 
     /// Both tables of a join by a foreign key, if it reads them in place from one topic. One task then has all steps, and
     /// cannot wait for its own subscriptions. So the result has every version only if both tables are repartitioned.
-    pub fn foreign_key_sides_in_one_topic(&self) -> Vec<&DataSource> {
+    pub(crate) fn foreign_key_sides_in_one_topic(&self) -> Vec<&DataSource> {
         let in_place = (0..self.inputs.len()).filter(|at| self.reads_by_key(*at));
         let sides: Vec<_> = in_place.filter_map(|at| self.inputs[at].from.source()).collect();
         match sides[..] {
@@ -77,12 +77,12 @@ impl Topology {
 }
 
 /// The key of the left row that has sent a subscription.
-pub fn subscriber_of(subscription: &InputRecord) -> Option<Vec<u8>> {
+pub(crate) fn subscriber_of(subscription: &InputRecord) -> Option<Vec<u8>> {
     Some(encode_row(read_repartitioned(subscription)?.row?.get(..1)?))
 }
 
 /// The key and the hash of the left row that a response is for.
-pub fn version_of(response: &InputRecord) -> Option<Vec<u8>> {
+pub(crate) fn version_of(response: &InputRecord) -> Option<Vec<u8>> {
     let RowEvent { key, row, .. } = read_repartitioned(response)?;
     Some(encode_row(&[&key?, row?.get(..1)?].concat()))
 }

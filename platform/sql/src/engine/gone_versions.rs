@@ -14,7 +14,7 @@ const SUSPECT_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GoneVersions {
+pub(crate) struct GoneVersions {
     /// The rows that have replaced the lost ones are no later than this.
     pub until_ms: i64,
     /// The query had read the rows before this time in an earlier run. They may have had successors that are lost.
@@ -22,7 +22,7 @@ pub struct GoneVersions {
 }
 
 impl GoneVersions {
-    pub fn merge(self, other: Option<GoneVersions>) -> GoneVersions {
+    pub(crate) fn merge(self, other: Option<GoneVersions>) -> GoneVersions {
         other.map_or(self, |other| GoneVersions {
             until_ms: self.until_ms.max(other.until_ms),
             resumed_ms: self.resumed_ms.max(other.resumed_ms),
@@ -32,7 +32,7 @@ impl GoneVersions {
 
 /// Finds the lookups of one join that may have missed a lost row.
 #[derive(Debug, Default)]
-pub struct VersionCheck {
+pub(crate) struct VersionCheck {
     pub gone: Option<GoneVersions>,
     /// By key, the number of lookups that have found a row from before the query resumed.
     suspects: BTreeMap<Vec<u8>, usize>,
@@ -41,7 +41,12 @@ pub struct VersionCheck {
 
 impl VersionCheck {
     /// Checks the lookup of a stream's row. `found_ms` is the time of the table's row, if the key has one.
-    pub fn on_lookup(&mut self, key: &[u8], time_ms: i64, found_ms: Option<i64>) -> Option<RecordError> {
+    pub(crate) fn on_lookup(
+        &mut self,
+        key: &[u8],
+        time_ms: i64,
+        found_ms: Option<i64>,
+    ) -> Option<RecordError> {
         let gone = self.gone.filter(|gone| time_ms < gone.until_ms)?;
         if found_ms.is_none() {
             return Some(missing_version());
@@ -59,13 +64,17 @@ impl VersionCheck {
 
     /// Notes a change of the table. Compaction keeps a key's last row, so only a key that changes has lost any. Returns
     /// an error for each lookup that has found the key's old row meanwhile.
-    pub fn on_change(&mut self, key: &[u8], time_ms: i64) -> impl Iterator<Item = RecordError> + use<> {
+    pub(crate) fn on_change(
+        &mut self,
+        key: &[u8],
+        time_ms: i64,
+    ) -> impl Iterator<Item = RecordError> + use<> {
         let count = self.suspects.remove(key);
         let count = count.filter(|_| self.gone.is_some_and(|gone| time_ms <= gone.until_ms));
         std::iter::repeat_with(missing_version).take(count.unwrap_or(0))
     }
 
-    pub fn has_suspects(&self) -> bool {
+    pub(crate) fn has_suspects(&self) -> bool {
         !self.suspects.is_empty()
     }
 }

@@ -82,7 +82,7 @@ impl StreamJoin {
 impl Topology {
     /// Returns up to `count` different keys of an input's stored rows, if its records go straight to a table's state, to
     /// an aggregate or to a join of streams.
-    pub fn stored_keys(&self, input: usize, count: usize, state: &mut dyn StateStore) -> Vec<Row> {
+    pub(crate) fn stored_keys(&self, input: usize, count: usize, state: &mut dyn StateStore) -> Vec<Row> {
         let mut keys = Vec::new();
         let mut path = std::iter::successors(self.inputs[input].to, |(at, _)| self.steps[*at].to);
         let Some((at, side)) = path.find(|(at, _)| self.steps[*at].action.has_state()) else {

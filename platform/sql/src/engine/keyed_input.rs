@@ -7,14 +7,14 @@ use super::topology::{InputOrigin, StepAction, Topology};
 use crate::value::Value;
 
 /// A change of a table, in a repartition topic.
-pub struct TableChange {
+pub(crate) struct TableChange {
     /// The encoded key of its row.
     pub key: Vec<u8>,
     pub is_deletion: bool,
 }
 
 /// `None` if the record is damaged, or its key too large for a store.
-pub fn table_change(record: &InputRecord) -> Option<TableChange> {
+pub(crate) fn table_change(record: &InputRecord) -> Option<TableChange> {
     let event = read_repartitioned(record)?;
     Some(TableChange {
         key: Some(key_bytes(&event.key?, event.window)).filter(|key| key.len() <= KEY_BYTES_MAX)?,
@@ -25,7 +25,7 @@ pub fn table_change(record: &InputRecord) -> Option<TableChange> {
 impl Topology {
     /// Whether an input is a source whose result is right only if one task gets all records of a key. That is so if
     /// its rows reach a step with state, or are changes of a table that reach the result, without a repartition.
-    pub fn reads_by_key(&self, input: usize) -> bool {
+    pub(crate) fn reads_by_key(&self, input: usize) -> bool {
         let input = &self.inputs[input];
         let path = std::iter::successors(input.to, |(at, _)| self.steps[*at].to);
         let mut actions = path.map(|(at, _)| &self.steps[at].action);
@@ -35,7 +35,7 @@ impl Topology {
 
     /// Whether a sub-topology reads a repartition topic. It then needs a store to order that topic's records, even if
     /// its steps only copy a table.
-    pub fn reads_repartition(&self, part: usize) -> bool {
+    pub(crate) fn reads_repartition(&self, part: usize) -> bool {
         let mut inputs = self.inputs.iter();
         inputs.any(|input| input.part == part && input.from.source().is_none())
     }

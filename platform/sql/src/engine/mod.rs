@@ -34,18 +34,18 @@ mod topology;
 mod traits;
 mod write;
 
-pub use cache::RecordCache;
-pub use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput, WindowBounds};
-pub use event_time::{RowOrigin, Watermark, is_far_future};
-pub use foreign_key_join::{subscriber_of, version_of};
-pub use gone_versions::GoneVersions;
-pub use keyed_input::table_change;
+pub(crate) use cache::RecordCache;
+pub(crate) use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput, WindowBounds};
+pub(crate) use event_time::{RowOrigin, Watermark, is_far_future};
+pub(crate) use foreign_key_join::{subscriber_of, version_of};
+pub(crate) use gone_versions::GoneVersions;
+pub(crate) use keyed_input::table_change;
 pub(crate) use read::split_window;
-pub use record_error::{RecordError, RecordErrorKind, hint};
-pub use state::{MemoryStore, StateStore, Sweep, prefix_end, time_bytes};
-pub use topology::{InputOrigin, Topology};
-pub use traits::PartTraits;
-pub use write::{OutputRecord, SinkWriter};
+pub(crate) use record_error::{RecordError, RecordErrorKind, hint};
+pub(crate) use state::{MemoryStore, StateStore, Sweep, prefix_end, time_bytes};
+pub(crate) use topology::{InputOrigin, Topology};
+pub(crate) use traits::PartTraits;
+pub(crate) use write::{OutputRecord, SinkWriter};
 
 use self::backlog::{DeferredRow, StepBacklog};
 use self::event::JoinSide;
@@ -58,7 +58,7 @@ use self::topology::{Step, StepAction};
 
 /// Runs the steps of a topology for one partition, and tracks their stream time.
 #[derive(Debug)]
-pub struct Task {
+pub(crate) struct Task {
     topology: Arc<Topology>,
     /// The stream time and a counter for each state slot.
     progress: Vec<StepProgress>,
@@ -80,7 +80,7 @@ pub struct Task {
 
 /// The outputs and errors from processing one record.
 #[derive(Debug, Default)]
-pub struct TaskResult {
+pub(crate) struct TaskResult {
     pub outputs: Vec<TaskOutput>,
     /// Errors for the processing log.
     pub faults: Vec<RecordError>,
@@ -94,7 +94,7 @@ pub struct TaskResult {
 
 impl Task {
     /// Creates a task that continues from the state. The seed is for random functions.
-    pub fn new(topology: Arc<Topology>, seed: u64, state: &mut dyn StateStore) -> Task {
+    pub(crate) fn new(topology: Arc<Topology>, seed: u64, state: &mut dyn StateStore) -> Task {
         // Slots count from 1.
         let progress = (0..=topology.steps.len()).map(|slot| {
             let stored = state
@@ -139,26 +139,26 @@ impl Task {
     }
 
     /// Makes the task call `check` while a record has large results, and [fail](TaskResult::failure) with its error.
-    pub fn with_memory_check(mut self, check: MemoryCheck) -> Task {
+    pub(crate) fn with_memory_check(mut self, check: MemoryCheck) -> Task {
         self.check_memory = check;
         self
     }
 
     /// Makes the task return its output in parts of one row.
     #[cfg(test)]
-    pub fn with_smallest_parts(mut self) -> Task {
+    pub(crate) fn with_smallest_parts(mut self) -> Task {
         self.full_bytes = 1;
         self
     }
 
     /// Makes the task abandon its computation once `ended` is true. The caller must then discard the task's results.
-    pub fn until(mut self, ended: Arc<AtomicBool>) -> Task {
+    pub(crate) fn until(mut self, ended: Arc<AtomicBool>) -> Task {
         self.context.ended = ended;
         self
     }
 
     /// Processes a record of one of the topology's inputs.
-    pub fn process(
+    pub(crate) fn process(
         &mut self,
         input: usize,
         record: &InputRecord,
@@ -181,7 +181,7 @@ impl Task {
     }
 
     /// Processes an input record that has already been converted to an event.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         input: usize,
         event: RowEvent,
@@ -203,12 +203,12 @@ impl Task {
 
     /// Whether the last record or time has more output than was returned. The caller then has to call [`Task::resume`]
     /// before it gives the task the next record of its sources. It may commit in between.
-    pub fn is_unfinished(&self) -> bool {
+    pub(crate) fn is_unfinished(&self) -> bool {
         self.backlogs.iter().any(|backlog| !backlog.is_empty())
     }
 
     /// Returns the next part of an unfinished output.
-    pub fn resume(&mut self, now_ms: i64, state: &mut dyn StateStore) -> TaskResult {
+    pub(crate) fn resume(&mut self, now_ms: i64, state: &mut dyn StateStore) -> TaskResult {
         let mut done = TaskResult::default();
         self.with_context(now_ms, state, &mut done, |topology, ctx| {
             // A step comes before its predecessors in the list, so it empties its backlog before they add to it.
@@ -227,14 +227,19 @@ impl Task {
     }
 
     /// Tells the join that looks up this input's table, if there is one, that old rows of the table are lost.
-    pub fn expect_gone(&mut self, input: usize, gone: GoneVersions) {
+    pub(crate) fn expect_gone(&mut self, input: usize, gone: GoneVersions) {
         if let Some(slot) = self.topology.lookup_slot(input) {
             self.version_checks[slot].gone = Some(gone);
         }
     }
 
     /// Closes the windows of a sub-topology up to the watermark.
-    pub fn close_windows(&mut self, part: usize, now_ms: i64, state: &mut dyn StateStore) -> TaskResult {
+    pub(crate) fn close_windows(
+        &mut self,
+        part: usize,
+        now_ms: i64,
+        state: &mut dyn StateStore,
+    ) -> TaskResult {
         let mut done = TaskResult::default();
         let topology = Arc::clone(&self.topology);
         let time_ms = self.watermark.time_ms;
@@ -261,12 +266,12 @@ impl Task {
     }
 
     /// Sets the origin of the next records.
-    pub fn set_origin(&mut self, origin: RowOrigin) {
+    pub(crate) fn set_origin(&mut self, origin: RowOrigin) {
         self.origin = origin;
     }
 
     /// From now on, only [`Task::close_windows`] closes windows, unless the watermark is unlimited.
-    pub fn set_watermark(&mut self, watermark: Watermark) {
+    pub(crate) fn set_watermark(&mut self, watermark: Watermark) {
         for progress in &mut self.progress {
             progress.limit_ms = if watermark.is_limited() {
                 i64::MIN
@@ -284,14 +289,14 @@ impl Task {
     }
 
     /// Whether EMIT FINAL holds back windows of an idle partition, which the watermark has passed.
-    pub fn keeps_windows_open(&self) -> bool {
+    pub(crate) fn keeps_windows_open(&self) -> bool {
         self.progress
             .iter()
             .any(|progress| progress.kept_open_from.is_some())
     }
 
     /// A lower bound for the times of the rows that outer joins and EMIT FINAL hold back; `None` if there are none.
-    pub fn held_ms(&self, state: &mut dyn StateStore) -> Option<i64> {
+    pub(crate) fn held_ms(&self, state: &mut dyn StateStore) -> Option<i64> {
         let steps = self.topology.steps.iter();
         steps
             .filter_map(|step| step.held_ms(&self.progress[step.slot], &self.backlogs[step.slot], state))
@@ -359,7 +364,7 @@ impl Task {
     }
 
     /// Writes pending progress to the state, and removes expired entries. Call it before each commit.
-    pub fn prepare_commit(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn prepare_commit(&mut self, state: &mut dyn StateStore) {
         for (at, progress) in self
             .progress
             .iter_mut()

@@ -4,7 +4,7 @@
 //! stops the work on a record whose results would exhaust the process's memory.
 
 /// The size of a full output: about a thousand small rows.
-pub const FULL_BYTES: usize = 256 << 10;
+pub(crate) const FULL_BYTES: usize = 256 << 10;
 
 /// The memory is checked whenever the results have grown by this much.
 const CHECK_BYTES: usize = 1 << 20;
@@ -13,9 +13,9 @@ const CHECK_BYTES: usize = 1 << 20;
 const ROW_BYTES: usize = 256;
 
 /// Returns the reason if the process has no memory for results that have reached about this size.
-pub type MemoryCheck = fn(usize) -> Result<(), String>;
+pub(crate) type MemoryCheck = fn(usize) -> Result<(), String>;
 
-pub struct OutputMeter {
+pub(crate) struct OutputMeter {
     check: MemoryCheck,
     full_bytes: usize,
     bytes: usize,
@@ -25,7 +25,7 @@ pub struct OutputMeter {
 }
 
 impl OutputMeter {
-    pub fn new(check: MemoryCheck, full_bytes: usize) -> OutputMeter {
+    pub(crate) fn new(check: MemoryCheck, full_bytes: usize) -> OutputMeter {
         OutputMeter {
             check,
             full_bytes,
@@ -36,7 +36,7 @@ impl OutputMeter {
     }
 
     /// A meter for results that are only planned, which goes on from this one.
-    pub fn estimate(&self) -> OutputMeter {
+    pub(crate) fn estimate(&self) -> OutputMeter {
         OutputMeter {
             bytes: self.bytes,
             ..OutputMeter::new(|_| Ok(()), self.full_bytes)
@@ -44,12 +44,12 @@ impl OutputMeter {
     }
 
     /// Whether the results should be written before more are made.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes >= self.full_bytes
     }
 
     /// Counts memory, and returns whether the work may go on.
-    pub fn add(&mut self, bytes: usize) -> bool {
+    pub(crate) fn add(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes - self.checked_bytes >= CHECK_BYTES && self.failure.is_none() {
             self.checked_bytes = self.bytes;
@@ -60,7 +60,7 @@ impl OutputMeter {
     }
 
     /// Like [`OutputMeter::add`], for a row with values of this size.
-    pub fn add_row(&mut self, bytes: usize) -> bool {
+    pub(crate) fn add_row(&mut self, bytes: usize) -> bool {
         self.add(ROW_BYTES + bytes)
     }
 }

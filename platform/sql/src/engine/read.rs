@@ -45,7 +45,7 @@ pub(crate) fn split_window(bytes: &[u8], window: WindowKind) -> Result<(&[u8], W
 }
 
 impl RecordReader {
-    pub fn source(read: &SourceNode) -> RecordReader {
+    pub(crate) fn source(read: &SourceNode) -> RecordReader {
         let source = &read.source;
         let timestamp = source.timestamp.as_ref().and_then(|timestamp| {
             let columns = source.key.iter().chain(&source.value);
@@ -69,7 +69,7 @@ impl RecordReader {
     ///
     /// # Errors
     /// Returns the reason why the record is skipped.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         record: &InputRecord,
         decoded: DecodedRecord,

@@ -15,7 +15,7 @@ const HINT_DEPTH_MAX: usize = 3;
 const HINT_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RecordErrorKind {
+pub(crate) enum RecordErrorKind {
     UnreadableKey,
     UnreadableValue,
     /// The key is null, but a table, GROUP BY or join needs one.
@@ -45,7 +45,7 @@ pub enum RecordErrorKind {
 
 impl RecordErrorKind {
     /// Returns the name that EXPLAIN and the metrics use.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             RecordErrorKind::UnreadableKey => "unreadable_key",
             RecordErrorKind::UnreadableValue => "unreadable_value",
@@ -66,7 +66,7 @@ impl RecordErrorKind {
 
     /// Whether an error of this kind leaves the result without a row that the statement asks for. Skipping a
     /// NULL key does not count, because GROUP BY and JOIN are defined that way.
-    pub fn drops_rows(self) -> bool {
+    pub(crate) fn drops_rows(self) -> bool {
         !matches!(
             self,
             RecordErrorKind::NullKey
@@ -77,7 +77,7 @@ impl RecordErrorKind {
     }
 
     /// The reason in the query's account. `None` if the record is still processed, or the error is not about one record.
-    pub fn left_out_as(self) -> Option<Reason> {
+    pub(crate) fn left_out_as(self) -> Option<Reason> {
         let lost = |cause| Some(Reason::lost(self.name(), cause));
         match self {
             RecordErrorKind::UnreadableKey => Some(Reason::UNREADABLE_KEY),
@@ -97,7 +97,7 @@ impl RecordErrorKind {
         }
     }
 
-    pub fn with(self, message: impl Into<String>) -> RecordError {
+    pub(crate) fn with(self, message: impl Into<String>) -> RecordError {
         RecordError {
             reason: self,
             message: message.into(),
@@ -107,13 +107,13 @@ impl RecordErrorKind {
 
 /// An error in processing one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordError {
+pub(crate) struct RecordError {
     pub reason: RecordErrorKind,
     pub message: EvalError,
 }
 
 /// Inspects a raw record that failed, and describes the likely mistake in the definition of its stream or table.
-pub fn hint(reason: RecordErrorKind, source: &DataSource, record: &InputRecord) -> Option<String> {
+pub(crate) fn hint(reason: RecordErrorKind, source: &DataSource, record: &InputRecord) -> Option<String> {
     let (bytes, format, side) = match reason {
         RecordErrorKind::UnreadableKey => (record.key.as_ref()?, &source.key_format, "KEY"),
         RecordErrorKind::UnreadableValue

@@ -20,7 +20,7 @@ use crate::value::{Row, Value, encode_parts, encode_row};
 pub(super) const KEY_BYTES_MAX: usize = 32_000;
 
 /// An ordered map of bytes. Each task has its own.
-pub trait StateStore {
+pub(crate) trait StateStore {
     fn get(&mut self, key: &[u8]) -> Option<Vec<u8>>;
 
     /// Writes an entry, or deletes it if `value` is `None`.
@@ -35,18 +35,18 @@ const ENTRY_BYTES: usize = 96;
 
 /// A state store that is held in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemoryStore {
+pub(crate) struct MemoryStore {
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
 }
 
 impl MemoryStore {
-    pub fn into_entries(self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         self.entries.into_iter()
     }
 
     /// The approximate memory that it takes, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
@@ -83,14 +83,14 @@ impl StateStore for MemoryStore {
 
 /// Goes round the entries with one prefix, a few at a time.
 #[derive(Clone, Debug, Default)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     /// Empty at the beginning of a round.
     next_key: Vec<u8>,
 }
 
 impl Sweep {
     /// Visits up to `budget` entries, beginning where the last call has ended.
-    pub fn visit(
+    pub(crate) fn visit(
         &mut self,
         prefix: &[u8],
         budget: usize,
@@ -115,7 +115,7 @@ impl Sweep {
 }
 
 /// Prefixes a key with the state slot of its step.
-pub fn entry_key(step: usize, rest: &[u8]) -> Vec<u8> {
+pub(crate) fn entry_key(step: usize, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(u8::try_from(step).unwrap_or(u8::MAX));
     key.extend_from_slice(rest);
@@ -123,18 +123,18 @@ pub fn entry_key(step: usize, rest: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a timestamp so that the bytes sort in the order of time.
-pub fn time_bytes(time: i64) -> [u8; 8] {
+pub(crate) fn time_bytes(time: i64) -> [u8; 8] {
     (time ^ i64::MIN).to_be_bytes()
 }
 
 /// Decodes the timestamp whose 8 bytes end at the index `end`.
-pub fn time_at(bytes: &[u8], end: usize) -> Option<i64> {
+pub(crate) fn time_at(bytes: &[u8], end: usize) -> Option<i64> {
     let part = bytes.get(end.checked_sub(8)?..end)?;
     Some(i64::from_be_bytes(part.try_into().ok()?) ^ i64::MIN)
 }
 
 /// Encodes a record's key, followed by its window if it has one.
-pub fn key_bytes(key: &[Value], window: Option<WindowBounds>) -> Vec<u8> {
+pub(crate) fn key_bytes(key: &[Value], window: Option<WindowBounds>) -> Vec<u8> {
     let mut bytes = encode_row(key);
     if let Some((start, end)) = window {
         bytes.extend_from_slice(&time_bytes(end));
@@ -144,22 +144,22 @@ pub fn key_bytes(key: &[Value], window: Option<WindowBounds>) -> Vec<u8> {
 }
 
 /// The same as [`key_bytes`], behind the state slot of a step.
-pub fn slot_key(step: usize, key: &[Value], window: Option<WindowBounds>) -> Vec<u8> {
+pub(crate) fn slot_key(step: usize, key: &[Value], window: Option<WindowBounds>) -> Vec<u8> {
     let mut bytes = key_bytes(key, window);
     bytes.insert(0, u8::try_from(step).unwrap_or(u8::MAX));
     bytes
 }
 
 /// Encodes a timestamp followed by a row.
-pub fn encode_timed_row(timestamp: i64, row: &[Value]) -> Vec<u8> {
+pub(crate) fn encode_timed_row(timestamp: i64, row: &[Value]) -> Vec<u8> {
     encode_parts(&[Value::BigInt(timestamp)], row)
 }
 
-pub fn row_to_struct(row: &[Value]) -> Value {
+pub(crate) fn row_to_struct(row: &[Value]) -> Value {
     Value::Struct(row.into())
 }
 
-pub fn struct_to_row(value: &Value) -> Option<Row> {
+pub(crate) fn struct_to_row(value: &Value) -> Option<Row> {
     match value {
         Value::Struct(fields) => Some(fields.to_vec()),
         _ => None,
@@ -167,7 +167,7 @@ pub fn struct_to_row(value: &Value) -> Option<Row> {
 }
 
 /// Returns the smallest key that is greater than all keys with this prefix.
-pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {

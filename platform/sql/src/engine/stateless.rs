@@ -21,14 +21,18 @@ fn frame<'a>(row: &'a [Value], context: &'a EvalContext) -> EvalFrame<'a> {
     }
 }
 
-pub fn evaluate_condition(row: &Row, code: &CompiledExpr, ctx: &mut StepContext<'_>) -> bool {
+pub(crate) fn evaluate_condition(row: &Row, code: &CompiledExpr, ctx: &mut StepContext<'_>) -> bool {
     code.holds(&frame(row, ctx.context)).unwrap_or_else(|error| {
         ctx.faults.push(RecordErrorKind::Expression.with(error));
         false
     })
 }
 
-pub fn filter_event(event: RowEvent, code: &CompiledExpr, ctx: &mut StepContext<'_>) -> Option<RowEvent> {
+pub(crate) fn filter_event(
+    event: RowEvent,
+    code: &CompiledExpr,
+    ctx: &mut StepContext<'_>,
+) -> Option<RowEvent> {
     let now = event
         .row
         .as_ref()
@@ -45,7 +49,7 @@ pub fn filter_event(event: RowEvent, code: &CompiledExpr, ctx: &mut StepContext<
     })
 }
 
-pub fn project_row(row: &Row, codes: &[CompiledExpr], ctx: &mut StepContext<'_>) -> Row {
+pub(crate) fn project_row(row: &Row, codes: &[CompiledExpr], ctx: &mut StepContext<'_>) -> Row {
     let frame = frame(row, ctx.context);
     let mut budget = ROW_BYTES_MAX;
     let one = |code: &CompiledExpr| {
@@ -70,7 +74,7 @@ pub fn project_row(row: &Row, codes: &[CompiledExpr], ctx: &mut StepContext<'_>)
 
 /// Calls `pass` with each row that the table functions produce, until the output for this record reaches its size
 /// limit.
-pub fn explode(
+pub(crate) fn explode(
     event: &RowEvent,
     calls: &[table::TableFunctionCall],
     ctx: &mut StepContext<'_>,
@@ -126,7 +130,7 @@ pub fn explode(
     }
 }
 
-pub fn rekey(
+pub(crate) fn rekey(
     event: RowEvent,
     codes: &[CompiledExpr],
     ctx: &mut StepContext<'_>,

@@ -10,7 +10,7 @@ use super::state::StateStore;
 use crate::expression::EvalContext;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StepProgress {
+pub(crate) struct StepProgress {
     /// The time up to which the step has closed windows.
     pub time: i64,
     /// The time up to which that holds even for the windows of idle partitions, and of added ones.
@@ -34,7 +34,7 @@ pub struct StepProgress {
 }
 
 /// The context for running a step.
-pub struct StepContext<'a> {
+pub(crate) struct StepContext<'a> {
     pub state: &'a mut dyn StateStore,
     pub progress: &'a mut [StepProgress],
     pub backlogs: &'a mut [StepBacklog],
@@ -64,7 +64,7 @@ impl StepProgress {
         }
     }
 
-    pub fn advance(&mut self, timestamp: i64) -> i64 {
+    pub(crate) fn advance(&mut self, timestamp: i64) -> i64 {
         let timestamp = self.allowed_by(timestamp);
         if timestamp > self.time {
             self.time = timestamp;
@@ -79,7 +79,7 @@ impl StepProgress {
     }
 
     /// Advances one join side's stream time with the timestamp of a row, and returns that stream time.
-    pub fn advance_side(&mut self, side: JoinSide, timestamp: i64) -> i64 {
+    pub(crate) fn advance_side(&mut self, side: JoinSide, timestamp: i64) -> i64 {
         let timestamp = self.allowed_by(timestamp).max(timestamp.min(self.time));
         let time = &mut self.sides[usize::from(side == JoinSide::Right)];
         *time = timestamp.max(*time);
@@ -88,21 +88,21 @@ impl StepProgress {
     }
 
     /// Records that a buffered row becomes due at this time.
-    pub fn wait_for(&mut self, time: i64) {
+    pub(crate) fn wait_for(&mut self, time: i64) {
         self.waiting_from = self.waiting_from.min(time);
     }
 
     /// Records that a window with this end stays open, although it is due.
-    pub fn keep_open(&mut self, end: i64) {
+    pub(crate) fn keep_open(&mut self, end: i64) {
         self.kept_open_from = Some(self.kept_open_from.map_or(end, |from| from.min(end)));
     }
 
     /// Marks all times before `before` as handled. Returns the earliest time at which a buffered row may have been due.
-    pub fn end_waits(&mut self, before: i64) -> i64 {
+    pub(crate) fn end_waits(&mut self, before: i64) -> i64 {
         std::mem::replace(&mut self.waiting_from, before)
     }
 
-    pub fn next(&mut self) -> i64 {
+    pub(crate) fn next(&mut self) -> i64 {
         self.counter += 1;
         self.changed = true;
         self.counter

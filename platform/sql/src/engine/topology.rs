@@ -1,5 +1,10 @@
 //! [`Topology`]: a query plan as a list of steps, each of which names its successor. Repartition topics divide a topology into parts, which Kafka Streams calls sub-topologies. All topics of a part have the same number of partitions.
 
+use super::event::{DecodedRecord, InputRecord, JoinSide};
+use super::foreign_key_join::Subscriber;
+use super::read::RecordReader;
+use super::state::time_at;
+use super::write::RepartitionWriter;
 use crate::catalog::DataSource;
 use crate::expression::CompiledExpr;
 use crate::function::table;
@@ -7,14 +12,8 @@ use crate::language::SourceKind;
 use crate::plan::{Aggregation, ForeignKeyJoin, JoinLayout, PlanNode, Repartition, StreamJoin, Suppression};
 use crate::value::Value;
 
-use super::event::{DecodedRecord, InputRecord, JoinSide};
-use super::foreign_key_join::Subscriber;
-use super::read::RecordReader;
-use super::state::time_at;
-use super::write::RepartitionWriter;
-
 #[derive(Debug)]
-pub struct Topology {
+pub(crate) struct Topology {
     pub(super) steps: Vec<Step>,
     pub inputs: Vec<TopologyInput>,
     /// The repartition topics that connect the sub-topologies.
@@ -25,7 +24,7 @@ pub struct Topology {
 
 /// An input topic.
 #[derive(Debug)]
-pub struct TopologyInput {
+pub(crate) struct TopologyInput {
     pub from: InputOrigin,
     /// The index of the sub-topology that reads the topic.
     pub part: usize,
@@ -37,21 +36,21 @@ pub struct TopologyInput {
 
 /// The source of an input's records.
 #[derive(Clone, Debug)]
-pub enum InputOrigin {
+pub(crate) enum InputOrigin {
     Source(Box<DataSource>),
     Repartition(usize),
 }
 
 impl InputOrigin {
     /// Returns the stream or table, or `None` for a repartition topic.
-    pub fn source(&self) -> Option<&DataSource> {
+    pub(crate) fn source(&self) -> Option<&DataSource> {
         match self {
             InputOrigin::Source(source) => Some(source),
             InputOrigin::Repartition(_) => None,
         }
     }
 
-    pub fn is_table(&self) -> bool {
+    pub(crate) fn is_table(&self) -> bool {
         matches!(self, InputOrigin::Source(source) if source.kind == SourceKind::Table)
     }
 }
@@ -91,7 +90,7 @@ pub(super) enum StepAction {
 
 impl StepAction {
     /// Whether it reads or writes state.
-    pub fn has_state(&self) -> bool {
+    pub(crate) fn has_state(&self) -> bool {
         !matches!(
             self,
             StepAction::Filter(_)
@@ -103,7 +102,7 @@ impl StepAction {
     }
 
     /// How long entries are kept, for steps whose entries expire.
-    pub fn retention_ms(&self) -> Option<i64> {
+    pub(crate) fn retention_ms(&self) -> Option<i64> {
         match self {
             StepAction::Aggregate(aggregation) => aggregation.window.map(|window| window.retention_ms),
             StepAction::JoinStreams(join) => Some(join.retention_ms()),
@@ -112,7 +111,7 @@ impl StepAction {
     }
 
     /// Returns the timestamp by which the entry with this store key expires.
-    pub fn time_of_entry(&self, key: &[u8]) -> Option<i64> {
+    pub(crate) fn time_of_entry(&self, key: &[u8]) -> Option<i64> {
         match self {
             // The key ends with the window's start. A session expires by its end instead.
             StepAction::Aggregate(aggregation) => {
@@ -130,7 +129,7 @@ impl StepAction {
 }
 
 impl Topology {
-    pub fn new(root: &PlanNode) -> Topology {
+    pub(crate) fn new(root: &PlanNode) -> Topology {
         let mut topology = Topology {
             steps: Vec::new(),
             inputs: Vec::new(),
@@ -143,13 +142,18 @@ impl Topology {
     }
 
     /// The index of the input that reads a repartition topic.
-    pub fn reader_of(&self, repartition: usize) -> Option<usize> {
+    pub(crate) fn reader_of(&self, repartition: usize) -> Option<usize> {
         let mut inputs = self.inputs.iter();
         inputs.position(|input| matches!(input.from, InputOrigin::Repartition(at) if at == repartition))
     }
 
     /// The time of a record for windows and joins; `None` if the record is skipped.
-    pub fn event_time(&self, input: usize, record: &InputRecord, decoded: DecodedRecord) -> Option<i64> {
+    pub(crate) fn event_time(
+        &self,
+        input: usize,
+        record: &InputRecord,
+        decoded: DecodedRecord,
+    ) -> Option<i64> {
         let event = self.inputs[input].reader.read(record, decoded, &mut Vec::new());
         Some(event.ok()?.timestamp)
     }
@@ -331,7 +335,7 @@ impl Topology {
     }
 
     /// Whether a sub-topology has a stateful step, or a reorder buffer.
-    pub fn has_state(&self, part: usize) -> bool {
+    pub(crate) fn has_state(&self, part: usize) -> bool {
         self.steps
             .iter()
             .any(|step| step.part == part && step.action.has_state())

@@ -5,7 +5,7 @@ use super::topology::{Step, StepAction, Topology};
 
 /// What the steps of a sub-topology do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PartTraits {
+pub(crate) struct PartTraits {
     pub has_state: bool,
     pub has_windows: bool,
     pub joins: bool,
@@ -22,7 +22,7 @@ pub struct PartTraits {
 
 impl PartTraits {
     /// Whether the result depends on how the times of different records relate.
-    pub fn compares_times(self) -> bool {
+    pub(crate) fn compares_times(self) -> bool {
         self.has_windows || self.joins
     }
 }
@@ -39,7 +39,7 @@ impl StepAction {
 
 impl Topology {
     /// Describes one sub-topology, or with `None` all of them.
-    pub fn traits(&self, part: Option<usize>) -> PartTraits {
+    pub(crate) fn traits(&self, part: Option<usize>) -> PartTraits {
         let mut traits = PartTraits::default();
         for Step { action, .. } in self
             .steps
@@ -76,12 +76,12 @@ impl Topology {
 
     /// The sub-topology that writes the query's result. The first step is the root of the plan, which emits
     /// that result.
-    pub fn sink_part(&self) -> usize {
+    pub(crate) fn sink_part(&self) -> usize {
         self.steps.first().map_or(0, |root| root.part)
     }
 
     /// The indexes of the repartition topics that a sub-topology writes.
-    pub fn repartitions_from(&self, part: usize) -> impl Iterator<Item = usize> {
+    pub(crate) fn repartitions_from(&self, part: usize) -> impl Iterator<Item = usize> {
         let steps = self.steps.iter().filter(move |step| step.part == part);
         steps.filter_map(|step| match &step.action {
             StepAction::Repartition(writer) | StepAction::Respond(writer) => Some(writer.repartition),
@@ -91,13 +91,13 @@ impl Topology {
     }
 
     /// Whether the first step of an input is a WHERE.
-    pub fn is_filtered(&self, input: usize) -> bool {
+    pub(crate) fn is_filtered(&self, input: usize) -> bool {
         let first = self.inputs[input].to.map(|(at, _)| &self.steps[at].action);
         matches!(first, Some(StepAction::Filter(_)))
     }
 
     /// Whether an input only fills the table that a stream looks up, and so has no results of its own.
-    pub fn is_lookup_table(&self, input: usize) -> bool {
+    pub(crate) fn is_lookup_table(&self, input: usize) -> bool {
         self.lookup_slot(input).is_some()
     }
 

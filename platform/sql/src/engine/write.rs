@@ -12,7 +12,7 @@ use crate::value::{RowChange, Value, encode_change};
 
 /// Converts the result rows of a query to records for its sink topic.
 #[derive(Debug)]
-pub struct SinkWriter {
+pub(crate) struct SinkWriter {
     key: RowCodec,
     key_order: Vec<usize>,
     value: RowCodec,
@@ -28,7 +28,7 @@ enum ColumnIndex {
 
 /// A record to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutputRecord {
+pub(crate) struct OutputRecord {
     pub key: Option<Vec<u8>>,
     pub value: Option<Vec<u8>>,
     pub timestamp: i64,
@@ -36,7 +36,7 @@ pub struct OutputRecord {
 }
 
 impl SinkWriter {
-    pub fn new(sink: &Sink) -> SinkWriter {
+    pub(crate) fn new(sink: &Sink) -> SinkWriter {
         let timestamp = sink.timestamp.as_ref().and_then(|timestamp| {
             let key = sink
                 .key
@@ -60,7 +60,7 @@ impl SinkWriter {
     }
 
     /// Returns the columns that go into the key or the value of an event's record.
-    pub fn columns<'e>(&self, event: &'e RowEvent, side: RecordSide) -> Option<Cow<'e, [Value]>> {
+    pub(crate) fn columns<'e>(&self, event: &'e RowEvent, side: RecordSide) -> Option<Cow<'e, [Value]>> {
         match (side, &self.key_order[..]) {
             (RecordSide::Value, _) => event.row.as_deref().map(Cow::Borrowed),
             (RecordSide::Key, []) => None,
@@ -74,7 +74,7 @@ impl SinkWriter {
 
     /// Converts an event to a record, without a registry.
     #[cfg(test)]
-    pub fn write(&self, event: RowEvent) -> Result<OutputRecord, EvalError> {
+    pub(crate) fn write(&self, event: RowEvent) -> Result<OutputRecord, EvalError> {
         let (mut key, mut value) = (None, None);
         let timestamp = self.complete(&event, &mut key, &mut value)?;
         Ok(OutputRecord {
@@ -90,7 +90,7 @@ impl SinkWriter {
     ///
     /// # Errors
     /// Fails if the format cannot express the row, or if the row has no valid timestamp.
-    pub fn complete(
+    pub(crate) fn complete(
         &self,
         event: &RowEvent,
         key: &mut Option<Vec<u8>>,
@@ -136,7 +136,7 @@ pub(super) struct RepartitionWriter {
 }
 
 impl RepartitionWriter {
-    pub fn new(number: usize, repartition: &Repartition) -> RepartitionWriter {
+    pub(crate) fn new(number: usize, repartition: &Repartition) -> RepartitionWriter {
         RepartitionWriter {
             repartition: number,
             used_columns: None,
@@ -146,7 +146,7 @@ impl RepartitionWriter {
     }
 
     /// Sets the unused columns to NULL. They keep their places, so that each release can read the row.
-    pub fn prune(&self, event: &mut RowEvent) {
+    pub(crate) fn prune(&self, event: &mut RowEvent) {
         if let Some((used, row)) = self.used_columns.as_ref().zip(event.row.as_mut()) {
             for (_, value) in row.iter_mut().enumerate().filter(|(at, _)| !used.contains(at)) {
                 *value = Value::Null;
@@ -155,7 +155,7 @@ impl RepartitionWriter {
     }
 
     /// Returns the size of its value.
-    pub fn through(&self, event: &RowEvent, outputs: &mut Vec<TaskOutput>) -> usize {
+    pub(crate) fn through(&self, event: &RowEvent, outputs: &mut Vec<TaskOutput>) -> usize {
         // A key that cannot be encoded belongs to no group, so the row can be dropped.
         let key = event.key.as_ref().and_then(|key| self.key.write(key).ok()?);
         let value = encode_change(&RowChange {

@@ -12,7 +12,7 @@ use crate::value::Value;
 
 /// A column that expressions can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScopeColumn {
+pub(crate) struct ScopeColumn {
     /// The name or alias of its stream or table.
     pub source: String,
     pub name: String,
@@ -21,13 +21,13 @@ pub struct ScopeColumn {
 
 /// The columns of a row, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scope {
+pub(crate) struct Scope {
     pub columns: Vec<ScopeColumn>,
 }
 
 /// The reason why an expression is rejected. The caller adds a prefix to the message that depends on the clause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckError {
+pub(crate) enum CheckError {
     /// A complete message.
     Plain(String),
     /// Types that do not match.
@@ -42,7 +42,7 @@ pub enum CheckError {
 }
 
 impl CheckError {
-    pub fn message(self) -> String {
+    pub(crate) fn message(self) -> String {
         let (CheckError::Plain(message)
         | CheckError::Mismatch(message)
         | CheckError::Invalid(message)
@@ -55,7 +55,7 @@ impl CheckError {
 
 /// A compiled expression and its type. Only NULL has no type.
 #[derive(Clone, Debug)]
-pub struct TypedExpr {
+pub(crate) struct TypedExpr {
     pub code: CompiledExpr,
     pub ty: Option<Type>,
 }
@@ -72,7 +72,7 @@ impl TypedExpr {
     }
 }
 
-pub struct TypeChecker<'a> {
+pub(crate) struct TypeChecker<'a> {
     pub scope: &'a Scope,
     /// The clause for error messages: SELECT, WHERE.
     pub clause: &'static str,
@@ -93,7 +93,11 @@ type CheckCacheKey = (String, Vec<(String, Type)>, bool);
 type Result<T> = std::result::Result<T, CheckError>;
 
 impl<'a> TypeChecker<'a> {
-    pub fn new(scope: &'a Scope, clause: &'static str, types: &'a BTreeMap<String, Type>) -> TypeChecker<'a> {
+    pub(crate) fn new(
+        scope: &'a Scope,
+        clause: &'static str,
+        types: &'a BTreeMap<String, Type>,
+    ) -> TypeChecker<'a> {
         TypeChecker {
             scope,
             clause,
@@ -108,7 +112,7 @@ impl<'a> TypeChecker<'a> {
     ///
     /// # Errors
     /// Returns a [`CheckError`] with ksqlDB's message.
-    pub fn check(&mut self, expression: &Expression) -> Result<TypedExpr> {
+    pub(crate) fn check(&mut self, expression: &Expression) -> Result<TypedExpr> {
         let has_parts = matches!(
             expression,
             Expression::Call(_)
@@ -262,7 +266,7 @@ impl<'a> TypeChecker<'a> {
     ///
     /// # Errors
     /// Fails if the expression cannot be converted to that type.
-    pub fn check_into(&mut self, expression: &Expression, ty: &Type) -> Result<CompiledExpr> {
+    pub(crate) fn check_into(&mut self, expression: &Expression, ty: &Type) -> Result<CompiledExpr> {
         let given = self.check(expression)?.ty;
         let literal = matches!(expression, Expression::Text(_))
             || !given
@@ -493,7 +497,7 @@ impl<'a> TypeChecker<'a> {
     }
 
     /// The type with this name.
-    pub fn type_of(&self, name: &TypeName) -> Result<Type> {
+    pub(crate) fn type_of(&self, name: &TypeName) -> Result<Type> {
         resolve_type(name, self.types).map_err(CheckError::Plain)
     }
 
@@ -724,7 +728,10 @@ fn can_cast(from: &Type, to: &Type) -> bool {
 ///
 /// # Errors
 /// If there is no such type.
-pub fn resolve_type(name: &TypeName, types: &BTreeMap<String, Type>) -> std::result::Result<Type, String> {
+pub(crate) fn resolve_type(
+    name: &TypeName,
+    types: &BTreeMap<String, Type>,
+) -> std::result::Result<Type, String> {
     let ty = resolve_unbounded(name, types)?;
     // A custom type may have two fields of the previous custom type, so the size can double with each definition.
     if ty.fits(&mut { TYPE_NODES_MAX }) {

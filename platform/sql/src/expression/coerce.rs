@@ -22,7 +22,7 @@ fn invalid(text: &str, ty: &Type) -> CheckError {
 ///
 /// # Errors
 /// If it is no valid value.
-pub fn parse_literal(text: &str, ty: &Type) -> Result<Value> {
+pub(crate) fn parse_literal(text: &str, ty: &Type) -> Result<Value> {
     let value = match ty {
         Type::Boolean => {
             let lower = text.to_lowercase();
@@ -65,7 +65,10 @@ impl TypeChecker<'_> {
     ///
     /// # Errors
     /// Names the first expression that is incompatible with the preceding ones.
-    pub fn common(&mut self, expressions: &[&Expression]) -> Result<(Option<Type>, Vec<CompiledExpr>)> {
+    pub(crate) fn common(
+        &mut self,
+        expressions: &[&Expression],
+    ) -> Result<(Option<Type>, Vec<CompiledExpr>)> {
         let mut common: Option<Type> = None;
         for expression in expressions {
             let Some(ty) = self.check(expression)?.ty else {
@@ -171,7 +174,7 @@ impl TypeChecker<'_> {
     ///
     /// # Errors
     /// Fails if the expression cannot be converted.
-    pub fn check_as(&mut self, expression: &Expression, ty: &Type) -> Result<CompiledExpr> {
+    pub(crate) fn check_as(&mut self, expression: &Expression, ty: &Type) -> Result<CompiledExpr> {
         match (expression, ty) {
             (Expression::Text(text), ty) if *ty != Type::String => {
                 Ok(CompiledExpr::Constant(parse_literal(text, ty)?))

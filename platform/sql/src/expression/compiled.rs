@@ -22,7 +22,7 @@ const DECIMAL_BYTES_MAX: usize = 8 << 10;
 
 /// The inputs for evaluating an expression.
 #[derive(Clone, Copy, Debug)]
-pub struct EvalFrame<'a> {
+pub(crate) struct EvalFrame<'a> {
     pub row: &'a [Value],
     /// The parameters of surrounding lambdas, outermost first.
     pub parameters: &'a [Value],
@@ -30,7 +30,7 @@ pub struct EvalFrame<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub enum CompiledExpr {
+pub(crate) enum CompiledExpr {
     Constant(Value),
     Column(usize),
     Parameter(usize),
@@ -102,7 +102,7 @@ impl CompiledExpr {
     /// # Errors
     /// Returns an [`EvalError`] if the expression has no value, for example after a division by zero.
     #[inline]
-    pub fn run<'a>(&'a self, frame: &EvalFrame<'a>) -> EvalResult<'a> {
+    pub(crate) fn run<'a>(&'a self, frame: &EvalFrame<'a>) -> EvalResult<'a> {
         match self {
             // The commonest expression needs no call.
             CompiledExpr::Column(at) => Ok(Cow::Borrowed(&frame.row[*at])),
@@ -209,7 +209,7 @@ impl CompiledExpr {
     ///
     /// # Errors
     /// Returns the first error of `replace`.
-    pub fn replaced<E>(
+    pub(crate) fn replaced<E>(
         &self,
         replace: &mut dyn FnMut(&CompiledExpr) -> Result<Option<CompiledExpr>, E>,
     ) -> Result<CompiledExpr, E> {
@@ -270,7 +270,7 @@ impl CompiledExpr {
     }
 
     /// The indexes of the columns that it reads.
-    pub fn columns(&self) -> Vec<usize> {
+    pub(crate) fn columns(&self) -> Vec<usize> {
         let mut columns = Vec::new();
         let seen = self.replaced(&mut |part| {
             if let CompiledExpr::Column(index) = part {
@@ -283,7 +283,7 @@ impl CompiledExpr {
     }
 
     /// Returns the minimum number of columns that a row needs for this expression.
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.columns().into_iter().max().map_or(0, |last| last + 1)
     }
 
@@ -291,7 +291,7 @@ impl CompiledExpr {
     ///
     /// # Errors
     /// Returns the errors of [`CompiledExpr::run`].
-    pub fn holds(&self, frame: &EvalFrame<'_>) -> Result<bool, EvalError> {
+    pub(crate) fn holds(&self, frame: &EvalFrame<'_>) -> Result<bool, EvalError> {
         Ok(matches!(&*self.run(frame)?, Value::Boolean(true)))
     }
 }

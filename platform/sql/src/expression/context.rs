@@ -14,7 +14,7 @@ const PATTERNS_MAX: usize = 16;
 
 /// The work limit for all expressions that one input record causes, in steps of about a nanosecond. Without a limit,
 /// nested lambdas could multiply the work without bound.
-pub const STEPS_MAX: usize = 2 << 30;
+pub(crate) const STEPS_MAX: usize = 2 << 30;
 
 /// The base cost of a function call in steps, regardless of its arguments.
 const CALL_STEPS: usize = 100;
@@ -24,12 +24,12 @@ const ERRORS_MAX: usize = 100;
 
 /// The reason why an expression has no value for a row. The value becomes NULL, and the processing log records the
 /// reason.
-pub type EvalError = String;
+pub(crate) type EvalError = String;
 
 /// The evaluation context of one task. The caller passes in the time and the random seed, so a replay gives the same
 /// results.
 #[derive(Debug)]
-pub struct EvalContext {
+pub(crate) struct EvalContext {
     now_ms: Cell<i64>,
     rng_state: Cell<u64>,
     patterns: RefCell<Vec<(String, Arc<Pattern>)>>,
@@ -43,7 +43,7 @@ pub struct EvalContext {
 }
 
 impl EvalContext {
-    pub fn new(seed: u64) -> EvalContext {
+    pub(crate) fn new(seed: u64) -> EvalContext {
         EvalContext {
             now_ms: Cell::new(0),
             rng_state: Cell::new(seed | 1),
@@ -56,7 +56,7 @@ impl EvalContext {
     }
 
     /// Records why a function's result became NULL.
-    pub fn note(&self, error: EvalError) {
+    pub(crate) fn note(&self, error: EvalError) {
         let mut faults = self.faults.borrow_mut();
         if faults.len() < ERRORS_MAX {
             // Truncate the message, because it may quote a value of any size.
@@ -65,12 +65,12 @@ impl EvalContext {
     }
 
     /// Takes the errors recorded since the last call.
-    pub fn take_errors(&self) -> Vec<EvalError> {
+    pub(crate) fn take_errors(&self) -> Vec<EvalError> {
         self.faults.take()
     }
 
     /// Resets the work limit and sets the current time for the next record.
-    pub fn begin(&self, now_ms: i64) {
+    pub(crate) fn begin(&self, now_ms: i64) {
         self.now_ms.set(now_ms);
         self.steps.set(STEPS_MAX);
     }
@@ -79,7 +79,7 @@ impl EvalContext {
     ///
     /// # Errors
     /// Fails if the record exceeds the work limit.
-    pub fn call(&self, bytes: usize) -> Result<(), EvalError> {
+    pub(crate) fn call(&self, bytes: usize) -> Result<(), EvalError> {
         self.work(CALL_STEPS.saturating_add(bytes))
     }
 
@@ -87,7 +87,7 @@ impl EvalContext {
     ///
     /// # Errors
     /// Fails if the record exceeds the work limit.
-    pub fn charge_value(&self, value: &Value) -> Result<(), EvalError> {
+    pub(crate) fn charge_value(&self, value: &Value) -> Result<(), EvalError> {
         self.work(0)?;
         let mut left = self.steps.get();
         let is_left = value.fits(&mut left);
@@ -99,7 +99,7 @@ impl EvalContext {
     ///
     /// # Errors
     /// Fails if the record exceeds the work limit.
-    pub fn work(&self, steps: usize) -> Result<(), EvalError> {
+    pub(crate) fn work(&self, steps: usize) -> Result<(), EvalError> {
         if self.ended.load(Ordering::Relaxed) {
             return Err("the query has ended".to_owned());
         }
@@ -108,12 +108,12 @@ impl EvalContext {
         left.map(drop).ok_or_else(work_limit_error)
     }
 
-    pub fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         self.now_ms.get()
     }
 
     /// The next 64 random bits (xorshift*).
-    pub fn random(&self) -> u64 {
+    pub(crate) fn random(&self) -> u64 {
         let mut x = self.rng_state.get();
         x ^= x >> 12;
         x ^= x << 25;
@@ -122,11 +122,11 @@ impl EvalContext {
         x.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    pub fn pattern(&self, text: &str) -> Result<Arc<Pattern>, EvalError> {
+    pub(crate) fn pattern(&self, text: &str) -> Result<Arc<Pattern>, EvalError> {
         get_or_compile(&self.patterns, text, || Pattern::new(text))
     }
 
-    pub fn regex(&self, pattern: &str) -> Result<Arc<JavaRegex>, EvalError> {
+    pub(crate) fn regex(&self, pattern: &str) -> Result<Arc<JavaRegex>, EvalError> {
         get_or_compile(&self.regexes, pattern, || {
             JavaRegex::new(pattern, &|steps| self.work(steps))
         })

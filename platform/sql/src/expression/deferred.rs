@@ -13,7 +13,7 @@ type Result<T> = std::result::Result<T, CheckError>;
 
 /// The kind of deferred function that the clause allows, and the calls found so far.
 #[derive(Clone, Debug)]
-pub enum DeferredCalls {
+pub(crate) enum DeferredCalls {
     None,
     /// Inside an argument of an aggregate or table function, where no other such call is allowed. The function's name
     /// is for error messages.
@@ -23,12 +23,12 @@ pub enum DeferredCalls {
 }
 
 /// Whether this is an aggregate function.
-pub fn is_aggregate(name: &str) -> bool {
+pub(crate) fn is_aggregate(name: &str) -> bool {
     aggregate::aggregates().contains_key(name)
 }
 
 /// Whether this is a table function, which returns several rows.
-pub fn is_table(name: &str) -> bool {
+pub(crate) fn is_table(name: &str) -> bool {
     table::table_functions().contains_key(name)
 }
 

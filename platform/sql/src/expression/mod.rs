@@ -7,10 +7,10 @@ mod compiled;
 mod context;
 mod deferred;
 
-pub use check::{CheckError, Scope, ScopeColumn, TypeChecker, TypedExpr, resolve_type};
-pub use compiled::{CompiledExpr, EvalFrame};
-pub use context::{EvalContext, EvalError, STEPS_MAX};
-pub use deferred::{DeferredCalls, is_aggregate, is_table};
+pub(crate) use check::{CheckError, Scope, ScopeColumn, TypeChecker, TypedExpr, resolve_type};
+pub(crate) use compiled::{CompiledExpr, EvalFrame};
+pub(crate) use context::{EvalContext, EvalError, STEPS_MAX};
+pub(crate) use deferred::{DeferredCalls, is_aggregate, is_table};
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ const NAMESPACE: &str = "io.confluent.ksql.avro_schemas";
 
 /// Builds the Avro schema for columns. All values are nullable, except an unwrapped key. `stream` determines the name
 /// of a key's record.
-pub fn schema(
+pub(crate) fn schema(
     columns: &[Column],
     is_unwrapped: bool,
     side: RecordSide,

@@ -8,13 +8,13 @@ use crate::types::Type;
 
 /// A column of a key or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     pub ty: Type,
 }
 
 impl Column {
-    pub fn new(name: &str, ty: Type) -> Column {
+    pub(crate) fn new(name: &str, ty: Type) -> Column {
         let name = name.to_owned();
         Column { name, ty }
     }
@@ -28,14 +28,14 @@ impl Display for Column {
 
 /// Selects the key or the value of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordSide {
+pub(crate) enum RecordSide {
     Key,
     Value,
 }
 
 /// Derives columns from a schema's type: one for each field, or a single column if the value is unwrapped or has no
 /// fields.
-pub fn columns_of(ty: &Type, side: RecordSide, is_unwrapped: bool) -> Vec<Column> {
+pub(crate) fn columns_of(ty: &Type, side: RecordSide, is_unwrapped: bool) -> Vec<Column> {
     match (ty, side) {
         (Type::Struct(fields), _) if !is_unwrapped => {
             let columns = fields
@@ -49,7 +49,7 @@ pub fn columns_of(ty: &Type, side: RecordSide, is_unwrapped: bool) -> Vec<Column
 }
 
 /// The type of a whole key or value with these columns.
-pub fn type_of(columns: &[Column], is_unwrapped: bool) -> Type {
+pub(crate) fn type_of(columns: &[Column], is_unwrapped: bool) -> Type {
     if is_unwrapped {
         return columns[0].ty.clone();
     }
@@ -61,7 +61,7 @@ pub fn type_of(columns: &[Column], is_unwrapped: bool) -> Type {
 }
 
 /// The index of a name among others, in any letter case. A name in the exact case takes precedence.
-pub fn index_of_name<'a>(name: &str, names: impl Iterator<Item = &'a str> + Clone) -> Option<usize> {
+pub(crate) fn index_of_name<'a>(name: &str, names: impl Iterator<Item = &'a str> + Clone) -> Option<usize> {
     let mut first = None;
     for (index, known) in names
         .clone()
@@ -81,7 +81,7 @@ pub fn index_of_name<'a>(name: &str, names: impl Iterator<Item = &'a str> + Clon
 }
 
 /// Like [`index_of_name`], but tries the index `near` first. The name is there if the schema was made from the columns.
-pub fn index_of_name_near<'a>(
+pub(crate) fn index_of_name_near<'a>(
     near: usize,
     name: &str,
     names: impl Iterator<Item = &'a str> + Clone,
@@ -93,7 +93,7 @@ pub fn index_of_name_near<'a>(
 }
 
 /// Formats an error as ksqlDB does, with the value's path at the end.
-pub fn error_message(error: ValueError) -> String {
+pub(crate) fn error_message(error: ValueError) -> String {
     match error.path.as_str() {
         "" => error.problem,
         path => format!("{}, path: ${path}", error.problem),

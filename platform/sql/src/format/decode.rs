@@ -23,7 +23,12 @@ use crate::value::{Row, Value, decimal_from_double, double_text, round_half_up};
 ///
 /// # Errors
 /// Names a value that cannot be decoded, or whose type differs from its column's.
-pub fn read(codec: &Codec, body: &Bytes, columns: &[Column], is_unwrapped: bool) -> Result<Row, String> {
+pub(crate) fn read(
+    codec: &Codec,
+    body: &Bytes,
+    columns: &[Column],
+    is_unwrapped: bool,
+) -> Result<Row, String> {
     // JSON carries its own member names, so columns may also read members that the schema does not describe.
     if is_plain_json(codec, columns) {
         return json::read_row(body, columns, is_unwrapped);
@@ -49,7 +54,7 @@ pub(super) fn is_plain_json(codec: &Codec, columns: &[Column]) -> bool {
 
 /// Reads the columns from the payload of a Connect `JsonConverter` envelope. Returns `None` if there is no envelope, or
 /// if the columns declare the envelope themselves.
-pub fn read_envelope(
+pub(crate) fn read_envelope(
     converter: &JsonConverter,
     bytes: &[u8],
     columns: &[Column],

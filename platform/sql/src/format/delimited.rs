@@ -9,7 +9,7 @@ use crate::expression::EvalError;
 use crate::types::Type;
 use crate::value::{Row, Value, cast, text};
 
-pub fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, EvalError> {
+pub(crate) fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, EvalError> {
     let fields = csv::split(bytes, delimiter)?;
     if fields.len() != columns.len() {
         return Err(format!(
@@ -45,7 +45,7 @@ pub fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, Ev
     fields.into_iter().zip(columns).map(value).collect()
 }
 
-pub fn write(row: &[Value], columns: &[Column], delimiter: char) -> Vec<u8> {
+pub(crate) fn write(row: &[Value], columns: &[Column], delimiter: char) -> Vec<u8> {
     let fields = row.iter().zip(columns).map(|(value, column)| match value {
         Value::Null => None,
         Value::Bytes(bytes) => Some(STANDARD.encode(bytes)),

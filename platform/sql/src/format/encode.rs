@@ -19,7 +19,7 @@ use crate::value::{Value, decimal_from_double, round_half_up};
 ///
 /// # Errors
 /// Names a value that does not fit the schema.
-pub fn write(
+pub(crate) fn write(
     codec: &Codec,
     row: &[Value],
     columns: &[Column],
@@ -32,7 +32,7 @@ pub fn write(
 ///
 /// # Errors
 /// Names a value that does not fit the schema.
-pub fn write_side(
+pub(crate) fn write_side(
     side: RecordSide,
     codec: &Codec,
     row: &[Value],
@@ -78,7 +78,7 @@ pub fn write_side(
 }
 
 /// Returns a required field of the schema that none of these columns fills.
-pub fn missing_required_field<'a>(mapping: &'a SchemaMapping, columns: &[Column]) -> Option<&'a str> {
+pub(crate) fn missing_required_field<'a>(mapping: &'a SchemaMapping, columns: &[Column]) -> Option<&'a str> {
     let fields = mapping.resolve(mapping.root()).fields().iter();
     let needed = fields.filter(|field| !field.schema.optional && field.schema.default.is_none());
     let mut names = needed.map(|field| field.name.as_str());

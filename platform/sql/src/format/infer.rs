@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 32;
 /// Infers the SQL type of a schema's values, and keeps the schema's field names. A recursive record becomes a STRING
 /// that holds its JSON. Fields after the first [`TYPE_NODES_MAX`] nodes are omitted, because a short schema can expand
 /// to billions.
-pub fn root_type(mapping: &SchemaMapping) -> Option<Type> {
+pub(crate) fn root_type(mapping: &SchemaMapping) -> Option<Type> {
     let mut way = TypeInferrer {
         mapping,
         inside: Vec::new(),
@@ -87,7 +87,7 @@ pub(super) fn entry_type(keys: Type, values: Type) -> Type {
 }
 
 /// Whether a schema of the type `schema` can hold every value of the type `ty`.
-pub fn can_hold(schema: &Type, ty: &Type) -> bool {
+pub(crate) fn can_hold(schema: &Type, ty: &Type) -> bool {
     match (schema, ty) {
         (Type::Struct(known), Type::Struct(fields)) => fields.iter().all(|field| {
             let position = super::index_of_name(&field.name, known.iter().map(|known| known.name.as_str()));

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use klamm_formats::ValueError;
 use klamm_formats::json::raw as json;
 use klamm_formats::meter::{ChargeRefused, charge_items};
-use klamm_formats::time;
+use klamm_formats::{ValueError, time};
 use klamm_protocol::CollectMap;
 
 use super::column::{Column, error_message, index_of_name};
@@ -23,7 +22,7 @@ const SPARE_COLUMNS: usize = 4;
 
 /// The form of dates, times and timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeFormat {
+pub(crate) enum TimeFormat {
     Numbers,
     Text,
 }
@@ -39,11 +38,11 @@ pub(super) fn charge_map(entries: usize) -> Result<(), ChargeRefused> {
 }
 
 /// Converts valid JSON to a type.
-pub fn read_value(text: &str, ty: &Type) -> Result<Value, ValueError> {
+pub(crate) fn read_value(text: &str, ty: &Type) -> Result<Value, ValueError> {
     read(text, ty, 0)
 }
 
-pub fn read_row(bytes: &[u8], columns: &[Column], is_unwrapped: bool) -> Result<Row, String> {
+pub(crate) fn read_row(bytes: &[u8], columns: &[Column], is_unwrapped: bool) -> Result<Row, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if is_unwrapped {
@@ -185,7 +184,7 @@ fn scalar(text: &str, ty: &Type) -> Option<Value> {
     })
 }
 
-pub fn write_row(row: &[Value], columns: &[Column], is_unwrapped: bool) -> Vec<u8> {
+pub(crate) fn write_row(row: &[Value], columns: &[Column], is_unwrapped: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(24 * columns.len());
     if is_unwrapped {
         write(&mut out, &row[0], &columns[0].ty, TimeFormat::Numbers);
@@ -205,7 +204,7 @@ pub fn write_row(row: &[Value], columns: &[Column], is_unwrapped: bool) -> Vec<u
 }
 
 /// Writes a value.
-pub fn write(out: &mut Vec<u8>, value: &Value, ty: &Type, times: TimeFormat) {
+pub(crate) fn write(out: &mut Vec<u8>, value: &Value, ty: &Type, times: TimeFormat) {
     // Writing into memory cannot fail.
     let _ = match (value, ty) {
         (Value::Null, _) => out.write_all(b"null"),

@@ -9,7 +9,7 @@ use crate::types::Type;
 const LOGICAL: &str = "org.apache.kafka.connect.data.";
 
 /// The schema for columns. All values may be null.
-pub fn schema(columns: &[Column], is_unwrapped: bool) -> String {
+pub(crate) fn schema(columns: &[Column], is_unwrapped: bool) -> String {
     if is_unwrapped {
         return nullable_schema(&columns[0].ty, None).to_string();
     }

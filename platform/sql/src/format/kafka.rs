@@ -5,7 +5,7 @@ use crate::expression::EvalError;
 use crate::types::Type;
 use crate::value::{Row, Value};
 
-pub fn read(bytes: &[u8], columns: &[Column]) -> Result<Row, EvalError> {
+pub(crate) fn read(bytes: &[u8], columns: &[Column]) -> Result<Row, EvalError> {
     let Some(column) = columns.first() else {
         return Ok(Vec::new());
     };
@@ -26,7 +26,7 @@ pub fn read(bytes: &[u8], columns: &[Column]) -> Result<Row, EvalError> {
     }])
 }
 
-pub fn write(value: &Value) -> Vec<u8> {
+pub(crate) fn write(value: &Value) -> Vec<u8> {
     match value {
         Value::Integer(number) => number.to_be_bytes().to_vec(),
         Value::BigInt(number) => number.to_be_bytes().to_vec(),

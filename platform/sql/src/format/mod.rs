@@ -14,21 +14,21 @@ use crate::expression::EvalError;
 use crate::types::Type;
 use crate::value::{Row, Value, decode_row, encode_row};
 
-pub mod avro;
+pub(crate) mod avro;
 mod column;
-pub mod decode;
+pub(crate) mod decode;
 mod delimited;
-pub mod encode;
-pub mod infer;
-pub mod json;
-pub mod json_schema;
+pub(crate) mod encode;
+pub(crate) mod infer;
+pub(crate) mod json;
+pub(crate) mod json_schema;
 mod kafka;
-pub mod protobuf;
+pub(crate) mod protobuf;
 
-pub use column::{Column, RecordSide, columns_of, index_of_name, type_of};
+pub(crate) use column::{Column, RecordSide, columns_of, index_of_name, type_of};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FormatKind {
+pub(crate) enum FormatKind {
     /// No columns; nothing is read.
     None,
     Kafka,
@@ -44,7 +44,7 @@ pub enum FormatKind {
 impl FormatKind {
     /// # Errors
     /// For an unknown name.
-    pub fn parse(name: &str) -> Result<FormatKind, String> {
+    pub(crate) fn parse(name: &str) -> Result<FormatKind, String> {
         match name.to_uppercase().as_str() {
             "NONE" => Ok(FormatKind::None),
             "KAFKA" => Ok(FormatKind::Kafka),
@@ -58,7 +58,7 @@ impl FormatKind {
         }
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             FormatKind::None => "NONE",
             FormatKind::Kafka => "KAFKA",
@@ -72,7 +72,7 @@ impl FormatKind {
     }
 
     /// Returns whether the format supports a single column wrapped in an object, and whether it supports it unwrapped.
-    pub fn wrapping(self) -> (bool, bool) {
+    pub(crate) fn wrapping(self) -> (bool, bool) {
         match self {
             FormatKind::None => (false, false),
             FormatKind::Kafka | FormatKind::Delimited => (false, true),
@@ -82,7 +82,7 @@ impl FormatKind {
     }
 
     /// Whether its schemas are in a registry.
-    pub fn has_schema(self) -> bool {
+    pub(crate) fn has_schema(self) -> bool {
         matches!(
             self,
             FormatKind::Avro | FormatKind::JsonSchema | FormatKind::Protobuf
@@ -92,7 +92,7 @@ impl FormatKind {
 
 /// A format with its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Format {
+pub(crate) struct Format {
     pub kind: FormatKind,
     /// The delimiter of DELIMITED; `None` for the default.
     pub delimiter: Option<char>,
@@ -105,7 +105,7 @@ pub struct Format {
 }
 
 impl Format {
-    pub fn new(kind: FormatKind) -> Format {
+    pub(crate) fn new(kind: FormatKind) -> Format {
         Format {
             kind,
             delimiter: None,
@@ -116,7 +116,7 @@ impl Format {
     }
 
     /// Whether the only column has no object around it.
-    pub fn is_unwrapped(&self, columns: &[Column], side: RecordSide) -> bool {
+    pub(crate) fn is_unwrapped(&self, columns: &[Column], side: RecordSide) -> bool {
         let (can_wrap, can_stand_alone) = self.kind.wrapping();
         let is_unwrapped = match side {
             RecordSide::Key => can_stand_alone,
@@ -128,7 +128,7 @@ impl Format {
 
 /// Reads and writes columns.
 #[derive(Clone, Debug)]
-pub struct RowCodec {
+pub(crate) struct RowCodec {
     kind: FormatKind,
     delimiter: char,
     /// Whether a single column is written without an enclosing object.
@@ -141,7 +141,7 @@ pub struct RowCodec {
 }
 
 impl RowCodec {
-    pub fn new(format: &Format, columns: &[Column], side: RecordSide) -> RowCodec {
+    pub(crate) fn new(format: &Format, columns: &[Column], side: RecordSide) -> RowCodec {
         let is_protobuf = format.kind == FormatKind::PlainProtobuf;
         let columns = if is_protobuf {
             protobuf::with_valid_names(columns)
@@ -168,7 +168,7 @@ impl RowCodec {
     ///
     /// # Errors
     /// If the bytes do not have this format.
-    pub fn read(&self, bytes: &[u8]) -> Result<Row, EvalError> {
+    pub(crate) fn read(&self, bytes: &[u8]) -> Result<Row, EvalError> {
         match self.kind {
             FormatKind::None => Ok(Vec::new()),
             FormatKind::Kafka => kafka::read(bytes, &self.columns),
@@ -194,7 +194,7 @@ impl RowCodec {
     ///
     /// # Errors
     /// If the format cannot express a value.
-    pub fn write(&self, row: &[Value]) -> Result<Option<Vec<u8>>, EvalError> {
+    pub(crate) fn write(&self, row: &[Value]) -> Result<Option<Vec<u8>>, EvalError> {
         if self.kind == FormatKind::None || (self.is_unwrapped && row[0].is_null()) {
             return Ok(None);
         }
@@ -215,7 +215,7 @@ impl RowCodec {
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn check(format: &Format, columns: &[Column], side: RecordSide) -> Result<(), String> {
+pub(crate) fn check(format: &Format, columns: &[Column], side: RecordSide) -> Result<(), String> {
     let shown = || {
         let key = if side == RecordSide::Key { " KEY" } else { "" };
         columns

@@ -27,7 +27,7 @@ struct ProtoBuilder {
 
 /// Builds the schema for columns. A key's schema omits the precision and scale of decimals: a different text would get
 /// a different id, and since the id is part of the key, the key would move to another partition.
-pub fn schema(columns: &[Column], side: RecordSide, full_name: Option<&str>) -> String {
+pub(crate) fn schema(columns: &[Column], side: RecordSide, full_name: Option<&str>) -> String {
     let has_digits = side == RecordSide::Value;
     file(
         columns,
@@ -43,7 +43,7 @@ pub fn schema(columns: &[Column], side: RecordSide, full_name: Option<&str>) -> 
 ///
 /// # Errors
 /// If two columns have the same name in Protobuf.
-pub fn schema_for_client(columns: &[Column]) -> Result<String, String> {
+pub(crate) fn schema_for_client(columns: &[Column]) -> Result<String, String> {
     let text = ProtoBuilder {
         has_digits: true,
         has_entries: true,
@@ -57,7 +57,7 @@ pub fn schema_for_client(columns: &[Column]) -> Result<String, String> {
 ///
 /// # Errors
 /// Fails if a column's name is not valid in Protobuf.
-pub fn codec(columns: &[Column]) -> Result<Codec, String> {
+pub(crate) fn codec(columns: &[Column]) -> Result<Codec, String> {
     let text = ProtoBuilder {
         has_digits: true,
         is_unpacked: true,
@@ -72,7 +72,7 @@ pub fn codec(columns: &[Column]) -> Result<Codec, String> {
 }
 
 /// Renames columns to valid Protobuf names, for messages whose schema is never published.
-pub fn with_valid_names(columns: &[Column]) -> Vec<Column> {
+pub(crate) fn with_valid_names(columns: &[Column]) -> Vec<Column> {
     fn named(index: usize, name: &str, ty: &Type) -> (String, Type) {
         let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');

@@ -18,7 +18,7 @@ const HISTOGRAM_MAX: usize = 1000;
 
 /// A row's input for an aggregate function.
 #[derive(Clone, Copy, Debug)]
-pub struct AggregateInput<'a> {
+pub(crate) struct AggregateInput<'a> {
     pub arguments: &'a [Value],
     /// Literal arguments, such as the number of elements, or whether NULL counts.
     pub constants: &'a [Value],
@@ -29,7 +29,7 @@ type UpdateFn = fn(&mut Value, &AggregateInput<'_>) -> Result<(), EvalError>;
 
 /// The operations of an aggregate function.
 #[derive(Clone, Copy)]
-pub struct Aggregator {
+pub(crate) struct Aggregator {
     pub start: fn() -> Value,
     pub add: UpdateFn,
     /// Removes a row that was added; only for functions that work on tables.
@@ -49,7 +49,7 @@ impl std::fmt::Debug for Aggregator {
 
 /// A call in a query.
 #[derive(Clone, Debug)]
-pub struct AggregateCall {
+pub(crate) struct AggregateCall {
     pub name: &'static str,
     pub steps: Aggregator,
     pub arguments: Vec<CompiledExpr>,
@@ -60,7 +60,7 @@ pub struct AggregateCall {
 
 impl AggregateCall {
     /// Whether a limit has left values out when the states of two sessions were merged.
-    pub fn loses_in_merge(&self, earlier: &Value, later: &Value, merged: &Value) -> bool {
+    pub(crate) fn loses_in_merge(&self, earlier: &Value, later: &Value, merged: &Value) -> bool {
         match self.name {
             "COLLECT_LIST" => elements(merged).len() < elements(earlier).len() + elements(later).len(),
             "COLLECT_SET" => elements(later)
@@ -83,7 +83,7 @@ impl PartialEq for AggregateCall {
 }
 
 #[derive(Debug)]
-pub struct AggregateOverload {
+pub(crate) struct AggregateOverload {
     pub signature: Signature,
     /// How many arguments at the end must be literals.
     pub constants: usize,
@@ -91,7 +91,7 @@ pub struct AggregateOverload {
 }
 
 #[derive(Debug)]
-pub struct AggregateFunction {
+pub(crate) struct AggregateFunction {
     pub name: &'static str,
     pub description: &'static str,
     pub overloads: Vec<AggregateOverload>,
@@ -492,7 +492,7 @@ const ALL: &[AggregateDefinition] = &[
 ];
 
 /// Every aggregate function by its name.
-pub fn aggregates() -> &'static BTreeMap<&'static str, AggregateFunction> {
+pub(crate) fn aggregates() -> &'static BTreeMap<&'static str, AggregateFunction> {
     static FUNCTIONS: OnceLock<BTreeMap<&'static str, AggregateFunction>> = OnceLock::new();
     FUNCTIONS.get_or_init(|| {
         let functions = ALL.iter().map(|definition| {
@@ -556,7 +556,7 @@ fn add(state: &mut Value, value: &Value, back: bool) -> Result<(), EvalError> {
 }
 
 /// Rejects a sum of decimals that does not fit its column.
-pub fn checked_decimal(state: &Value, digits: DecimalDigits) -> Result<(), EvalError> {
+pub(crate) fn checked_decimal(state: &Value, digits: DecimalDigits) -> Result<(), EvalError> {
     match state {
         Value::Decimal(sum) => to_digits(sum, digits).map(|_| ()),
         _ => Ok(()),

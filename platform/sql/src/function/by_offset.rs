@@ -12,7 +12,7 @@ use crate::value::Value;
 
 /// A row's place among the rows of its group.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RowOrder {
+pub(crate) struct RowOrder {
     /// Increases with every row that the task processes.
     pub sequence: i64,
     /// `None` if the order of arrival means nothing.
@@ -23,7 +23,7 @@ pub struct RowOrder {
 }
 
 impl RowOrder {
-    pub fn entry(self, value: &Value) -> Value {
+    pub(crate) fn entry(self, value: &Value) -> Value {
         let partition = self.partition.map_or(Value::Null, Value::Integer);
         let fields = [
             Value::BigInt(self.sequence),
@@ -35,7 +35,7 @@ impl RowOrder {
         Value::Struct(fields.into_iter().chain(clock).collect())
     }
 
-    pub fn of_entry(entry: &Value) -> RowOrder {
+    pub(crate) fn of_entry(entry: &Value) -> RowOrder {
         let number = |at: usize| field(entry, at)?.as_i64();
         RowOrder {
             sequence: number(0).unwrap_or(0),
@@ -45,7 +45,7 @@ impl RowOrder {
         }
     }
 
-    pub fn precedes(self, other: RowOrder) -> bool {
+    pub(crate) fn precedes(self, other: RowOrder) -> bool {
         if self.partition.is_some() && self.partition == other.partition {
             return self.sequence < other.sequence;
         }
@@ -66,7 +66,7 @@ impl RowOrder {
     }
 }
 
-pub fn value_of(entry: &Value) -> Value {
+pub(crate) fn value_of(entry: &Value) -> Value {
     field(entry, 1).cloned().unwrap_or_default()
 }
 

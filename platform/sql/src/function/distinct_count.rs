@@ -72,13 +72,13 @@ fn add_hash(state: &[u8], hash: u64) -> Option<Vec<u8>> {
     })
 }
 
-pub fn add(state: &mut Value, value: &Value) {
+pub(crate) fn add(state: &mut Value, value: &Value) {
     if let Some(changed) = add_hash(bytes(state), hash(value)) {
         *state = Value::Bytes(changed.into());
     }
 }
 
-pub fn merge(a: &Value, b: &Value) -> Value {
+pub(crate) fn merge(a: &Value, b: &Value) -> Value {
     let (a, b) = (bytes(a), bytes(b));
     if !is_registers(b) {
         let all = hashes(b).fold(a.to_vec(), |all, hash| add_hash(&all, hash).unwrap_or(all));
@@ -88,7 +88,7 @@ pub fn merge(a: &Value, b: &Value) -> Value {
     Value::Bytes(registers.iter().zip(b).map(|(a, b)| *a.max(b)).collect())
 }
 
-pub fn estimate(state: &Value) -> i64 {
+pub(crate) fn estimate(state: &Value) -> i64 {
     let state = bytes(state);
     if !is_registers(state) {
         return i64::try_from(state.len() / 8).unwrap_or(0);

@@ -10,8 +10,8 @@ use crate::expression::{EvalContext, EvalError};
 use crate::types::Type;
 use crate::value::Value;
 
-pub mod aggregate;
-pub mod by_offset;
+pub(crate) mod aggregate;
+pub(crate) mod by_offset;
 mod bytes;
 mod collections;
 mod datetime;
@@ -19,11 +19,11 @@ mod distinct_count;
 mod json;
 mod math;
 mod signature;
-pub mod table;
+pub(crate) mod table;
 mod text;
 mod url;
 
-pub use signature::{ArgumentKind, Signature, TypeBindings, TypePattern};
+pub(crate) use signature::{ArgumentKind, Signature, TypeBindings, TypePattern};
 
 /// The longest text or bytes from functions whose result can be longer than their arguments.
 const LENGTH_MAX: usize = 1 << 20;
@@ -46,21 +46,21 @@ fn check_length(bytes: usize) -> Result<(), EvalError> {
 }
 
 /// The memory that remains for the values that one step of an expression builds, in bytes.
-pub struct ValueBudget(usize);
+pub(crate) struct ValueBudget(usize);
 
 impl ValueBudget {
     /// Starts with the full limit.
-    pub fn new() -> ValueBudget {
+    pub(crate) fn new() -> ValueBudget {
         ValueBudget(VALUE_BYTES_MAX)
     }
 
     /// The size of all values so far.
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         VALUE_BYTES_MAX - self.0
     }
 
     /// Returns the value if it fits, and subtracts its size.
-    pub fn take(&mut self, value: Value) -> FunctionResult {
+    pub(crate) fn take(&mut self, value: Value) -> FunctionResult {
         if value.fits(&mut self.0) {
             Ok(value)
         } else {
@@ -88,14 +88,14 @@ fn map(entries: impl IntoIterator<Item = (Value, Value)>) -> FunctionResult {
 }
 
 /// The result of a call.
-pub type FunctionResult = Result<Value, EvalError>;
+pub(crate) type FunctionResult = Result<Value, EvalError>;
 
 /// Runs the lambda at this index among the arguments.
-pub type LambdaRunner<'a> = &'a mut dyn FnMut(usize, &[Value]) -> FunctionResult;
+pub(crate) type LambdaRunner<'a> = &'a mut dyn FnMut(usize, &[Value]) -> FunctionResult;
 
 /// The implementation of one overload.
 #[derive(Clone, Copy)]
-pub enum Implementation {
+pub(crate) enum Implementation {
     /// Called only if no argument is NULL; otherwise the result is NULL.
     Strict(fn(&[Value], &EvalContext) -> FunctionResult),
     /// Handles NULL itself.
@@ -113,7 +113,7 @@ impl std::fmt::Debug for Implementation {
 }
 
 /// A function, as its family declares it.
-pub struct ScalarDefinition {
+pub(crate) struct ScalarDefinition {
     name: &'static str,
     description: &'static str,
     overloads: &'static [(&'static str, Implementation)],
@@ -121,19 +121,19 @@ pub struct ScalarDefinition {
 
 /// One overload of a scalar function.
 #[derive(Debug)]
-pub struct ScalarOverload {
+pub(crate) struct ScalarOverload {
     pub signature: Signature,
     pub run: Implementation,
 }
 
 #[derive(Debug)]
-pub struct ScalarFunction {
+pub(crate) struct ScalarFunction {
     pub description: &'static str,
     pub overloads: Vec<ScalarOverload>,
 }
 
 /// All scalar functions by name.
-pub fn scalars() -> &'static BTreeMap<&'static str, ScalarFunction> {
+pub(crate) fn scalars() -> &'static BTreeMap<&'static str, ScalarFunction> {
     static ALL: OnceLock<BTreeMap<&'static str, ScalarFunction>> = OnceLock::new();
     ALL.get_or_init(|| {
         let families = [
@@ -165,7 +165,7 @@ pub fn scalars() -> &'static BTreeMap<&'static str, ScalarFunction> {
 ///
 /// # Errors
 /// Returns ksqlDB's error messages, with the function's name as the user wrote it.
-pub fn resolve_overload<'a>(
+pub(crate) fn resolve_overload<'a>(
     name: &str,
     overloads: impl Iterator<Item = &'a Signature>,
     arguments: &[ArgumentKind],

@@ -14,7 +14,7 @@ use std::fmt::{self, Display, Formatter};
 use crate::types::{DecimalDigits, Type};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum TypePattern {
+pub(crate) enum TypePattern {
     Exact(Type),
     Decimal,
     Whole,
@@ -27,7 +27,7 @@ pub enum TypePattern {
 }
 
 #[derive(Debug)]
-pub struct Signature {
+pub(crate) struct Signature {
     pub parameters: Vec<TypePattern>,
     /// Whether the last parameter repeats.
     pub variadic: bool,
@@ -36,7 +36,7 @@ pub struct Signature {
 
 /// The properties of an argument that overload resolution needs.
 #[derive(Clone, Debug)]
-pub enum ArgumentKind {
+pub(crate) enum ArgumentKind {
     Typed(Type),
     /// A text literal, which may be converted to a time.
     Literal,
@@ -60,7 +60,7 @@ impl Display for ArgumentKind {
 
 /// The types bound to a signature's type variables in one call.
 #[derive(Clone, Debug, Default)]
-pub struct TypeBindings {
+pub(crate) struct TypeBindings {
     letters: Vec<(char, Type)>,
     digits: Option<DecimalDigits>,
     /// How many arguments must be converted to a wider type.
@@ -72,7 +72,7 @@ pub struct TypeBindings {
 impl Signature {
     /// # Panics
     /// If the text is not a signature. Signatures are constants in this program.
-    pub fn new(text: &str) -> Signature {
+    pub(crate) fn new(text: &str) -> Signature {
         let mut parser = Parser(text);
         let mut parameters = Vec::new();
         let mut variadic = false;
@@ -91,12 +91,12 @@ impl Signature {
     }
 
     /// Returns the type pattern for the argument at this index.
-    pub fn parameter(&self, index: usize) -> &TypePattern {
+    pub(crate) fn parameter(&self, index: usize) -> &TypePattern {
         &self.parameters[index.min(self.parameters.len() - 1)]
     }
 
     /// Returns the bindings of the type variables, if the arguments match the signature.
-    pub fn accept(&self, arguments: &[ArgumentKind]) -> Option<TypeBindings> {
+    pub(crate) fn accept(&self, arguments: &[ArgumentKind]) -> Option<TypeBindings> {
         let fixed = self.parameters.len() - usize::from(self.variadic);
         let fits = if self.variadic {
             arguments.len() >= fixed
@@ -134,7 +134,7 @@ impl TypeBindings {
     }
 
     /// Matches a type against a pattern, and binds the pattern's type variables.
-    pub fn unify(&mut self, shape: &TypePattern, ty: &Type) -> Option<()> {
+    pub(crate) fn unify(&mut self, shape: &TypePattern, ty: &Type) -> Option<()> {
         match (shape, ty) {
             (TypePattern::Exact(wanted), ty) if wanted == ty => {}
             (TypePattern::Exact(wanted), ty) => {
@@ -166,7 +166,7 @@ impl TypeBindings {
     }
 
     /// Returns the concrete type of a pattern in this call, or `None` while one of its type variables is unbound.
-    pub fn resolve(&self, shape: &TypePattern) -> Option<Type> {
+    pub(crate) fn resolve(&self, shape: &TypePattern) -> Option<Type> {
         Some(match shape {
             TypePattern::Exact(ty) => ty.clone(),
             TypePattern::Decimal => Type::Decimal(self.digits?),

@@ -12,26 +12,26 @@ const CUBE_MAX: usize = 12;
 
 /// A call in a query.
 #[derive(Clone, Debug)]
-pub struct TableFunctionCall {
+pub(crate) struct TableFunctionCall {
     pub form: &'static TableOverload,
     pub arguments: Vec<CompiledExpr>,
 }
 
 #[derive(Debug)]
-pub struct TableOverload {
+pub(crate) struct TableOverload {
     pub signature: Signature,
     pub run: fn(&[Value]) -> Result<Vec<Value>, EvalError>,
 }
 
 #[derive(Debug)]
-pub struct TableFunction {
+pub(crate) struct TableFunction {
     pub name: &'static str,
     pub description: &'static str,
     pub overloads: Vec<TableOverload>,
 }
 
 /// All table functions by name. The result type is that of a single row.
-pub fn table_functions() -> &'static BTreeMap<&'static str, TableFunction> {
+pub(crate) fn table_functions() -> &'static BTreeMap<&'static str, TableFunction> {
     static ALL: OnceLock<BTreeMap<&'static str, TableFunction>> = OnceLock::new();
     ALL.get_or_init(|| {
         let form = |text, run| TableOverload {

@@ -9,13 +9,13 @@ use crate::types::Type;
 
 /// A statement with its text, without the semicolon.
 #[derive(Clone, Debug)]
-pub struct ParsedStatement {
+pub(crate) struct ParsedStatement {
     pub statement: Statement,
     pub text: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Statement {
+pub(crate) enum Statement {
     Create(CreateSource),
     CreateAs(CreateAsSelect),
     Insert {
@@ -96,7 +96,7 @@ pub enum Statement {
 
 /// A statement for Connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConnectorStatement {
+pub(crate) enum ConnectorStatement {
     Create(CreateConnector),
     Drop {
         name: String,
@@ -109,7 +109,7 @@ pub enum ConnectorStatement {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CreateConnector {
+pub(crate) struct CreateConnector {
     /// `source` or `sink`. As in ksqlDB, the class alone decides what the connector is.
     pub direction: &'static str,
     pub name: String,
@@ -118,14 +118,14 @@ pub struct CreateConnector {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SourceKind {
+pub(crate) enum SourceKind {
     Stream,
     Table,
 }
 
 impl SourceKind {
     /// Returns `stream` or `table`.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             SourceKind::Stream => "stream",
             SourceKind::Table => "table",
@@ -134,14 +134,14 @@ impl SourceKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueryControl {
+pub(crate) enum QueryControl {
     Terminate,
     Pause,
     Resume,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum ExplainTarget {
+pub(crate) enum ExplainTarget {
     Query(String),
     Statement {
         statement: Box<Statement>,
@@ -151,7 +151,7 @@ pub enum ExplainTarget {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum ListTarget {
+pub(crate) enum ListTarget {
     Topics { all: bool, extended: bool },
     Streams { extended: bool },
     Tables { extended: bool },
@@ -163,7 +163,7 @@ pub enum ListTarget {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct PrintTopic {
+pub(crate) struct PrintTopic {
     pub topic: String,
     pub from_beginning: bool,
     /// Prints every n-th record.
@@ -172,7 +172,7 @@ pub struct PrintTopic {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct CreateSource {
+pub(crate) struct CreateSource {
     pub kind: SourceKind,
     pub name: String,
     pub or_replace: bool,
@@ -184,7 +184,7 @@ pub struct CreateSource {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct CreateAsSelect {
+pub(crate) struct CreateAsSelect {
     pub kind: SourceKind,
     pub name: String,
     pub or_replace: bool,
@@ -194,7 +194,7 @@ pub struct CreateAsSelect {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct ColumnDefinition {
+pub(crate) struct ColumnDefinition {
     pub name: String,
     pub ty: TypeName,
     pub constraint: Constraint,
@@ -202,7 +202,7 @@ pub struct ColumnDefinition {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Constraint {
+pub(crate) enum Constraint {
     None,
     Key,
     PrimaryKey,
@@ -212,7 +212,7 @@ pub enum Constraint {
 
 /// A type as written; names of custom types are resolved later.
 #[derive(Clone, Debug, PartialEq)]
-pub enum TypeName {
+pub(crate) enum TypeName {
     Known(Type),
     Custom(String, Position),
     Array(Box<TypeName>),
@@ -221,10 +221,10 @@ pub enum TypeName {
 }
 
 /// The properties of a WITH clause, with names in upper case.
-pub type Properties = Vec<(String, Expression)>;
+pub(crate) type Properties = Vec<(String, Expression)>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Query {
+pub(crate) struct Query {
     pub select: Vec<SelectItem>,
     pub from: AliasedSource,
     pub joins: Vec<Join>,
@@ -239,13 +239,13 @@ pub struct Query {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EmitMode {
+pub(crate) enum EmitMode {
     Changes,
     Final,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum SelectItem {
+pub(crate) enum SelectItem {
     /// `*` or `source.*`.
     All { source: Option<String> },
     /// `expression->*`.
@@ -257,7 +257,7 @@ pub enum SelectItem {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct AliasedSource {
+pub(crate) struct AliasedSource {
     pub source: String,
     /// The alias; by default the name of the source.
     pub alias: String,
@@ -265,7 +265,7 @@ pub struct AliasedSource {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Join {
+pub(crate) struct Join {
     pub kind: JoinKind,
     pub right: AliasedSource,
     pub within: Option<WithinClause>,
@@ -273,7 +273,7 @@ pub struct Join {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JoinKind {
+pub(crate) enum JoinKind {
     Inner,
     Left,
     Right,
@@ -281,28 +281,28 @@ pub enum JoinKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WithinClause {
+pub(crate) struct WithinClause {
     pub before_ms: i64,
     pub after_ms: i64,
     pub grace_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WindowClause {
+pub(crate) struct WindowClause {
     pub shape: WindowShape,
     pub retention_ms: Option<i64>,
     pub grace_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WindowShape {
+pub(crate) enum WindowShape {
     Tumbling { size_ms: i64 },
     Hopping { size_ms: i64, advance_ms: i64 },
     Session { gap_ms: i64 },
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Expression {
+pub(crate) enum Expression {
     Null,
     Boolean(bool),
     Integer(i32),
@@ -352,14 +352,14 @@ pub enum Expression {
 
 /// A column, optionally with its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ColumnName {
+pub(crate) struct ColumnName {
     pub source: Option<String>,
     pub name: String,
     pub at: Position,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct FunctionCall {
+pub(crate) struct FunctionCall {
     /// The function's name in upper case.
     pub function: String,
     pub written: OriginalName,
@@ -369,7 +369,7 @@ pub struct FunctionCall {
 
 /// A name as the user wrote it. All such names compare as equal, so that ASTs compare by content.
 #[derive(Clone, Debug, Default)]
-pub struct OriginalName(pub String);
+pub(crate) struct OriginalName(pub String);
 
 impl PartialEq for OriginalName {
     fn eq(&self, _: &OriginalName) -> bool {
@@ -378,7 +378,7 @@ impl PartialEq for OriginalName {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ArithmeticOperator {
+pub(crate) enum ArithmeticOperator {
     Add,
     Subtract,
     Multiply,
@@ -387,7 +387,7 @@ pub enum ArithmeticOperator {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub(crate) enum Comparison {
     Equal,
     NotEqual,
     Less,
@@ -399,7 +399,7 @@ pub enum Comparison {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeUnit {
+pub(crate) enum TimeUnit {
     Milliseconds,
     Seconds,
     Minutes,
@@ -408,7 +408,7 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    pub const fn milliseconds(self) -> i64 {
+    pub(crate) const fn milliseconds(self) -> i64 {
         match self {
             TimeUnit::Milliseconds => 1,
             TimeUnit::Seconds => 1_000,
@@ -419,7 +419,7 @@ impl TimeUnit {
     }
 
     /// Parses a unit in singular or plural, in any letter case.
-    pub fn parse(word: &str) -> Option<TimeUnit> {
+    pub(crate) fn parse(word: &str) -> Option<TimeUnit> {
         let upper = word.to_uppercase();
         match upper.strip_suffix('S').unwrap_or(&upper) {
             "MILLISECOND" => Some(TimeUnit::Milliseconds),
@@ -464,7 +464,7 @@ macro_rules! parts {
 }
 
 impl Expression {
-    pub fn call(function: &str, arguments: Vec<Expression>) -> Expression {
+    pub(crate) fn call(function: &str, arguments: Vec<Expression>) -> Expression {
         Expression::Call(FunctionCall {
             function: function.to_owned(),
             written: OriginalName(function.to_owned()),
@@ -474,7 +474,7 @@ impl Expression {
     }
 
     /// Whether it is a text, a number, true or false.
-    pub fn is_literal(&self) -> bool {
+    pub(crate) fn is_literal(&self) -> bool {
         use Expression::*;
         matches!(
             self,
@@ -483,17 +483,17 @@ impl Expression {
     }
 
     /// Returns the direct subexpressions.
-    pub fn parts(&self) -> Vec<&Expression> {
+    pub(crate) fn parts(&self) -> Vec<&Expression> {
         parts!(self, iter, as_ref, as_deref)
     }
 
     /// Returns the direct subexpressions as mutable references.
-    pub fn parts_mut(&mut self) -> Vec<&mut Expression> {
+    pub(crate) fn parts_mut(&mut self) -> Vec<&mut Expression> {
         parts!(self, iter_mut, as_mut, as_deref_mut)
     }
 
     /// Visits this expression and all its subexpressions in pre-order.
-    pub fn visit<'a>(&'a self, visitor: &mut dyn FnMut(&'a Expression)) {
+    pub(crate) fn visit<'a>(&'a self, visitor: &mut dyn FnMut(&'a Expression)) {
         visitor(self);
         for part in self.parts() {
             part.visit(visitor);

@@ -3,7 +3,7 @@
 use super::syntax_error::{Position, SyntaxError};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Token {
+pub(crate) enum Token {
     /// An identifier or keyword without quotes.
     Word(String),
     /// An identifier in back-quotes or double quotes.
@@ -22,7 +22,7 @@ pub enum Token {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct SpannedToken {
+pub(crate) struct SpannedToken {
     pub token: Token,
     pub at: Position,
     /// Its position in the text, in bytes.
@@ -40,13 +40,13 @@ const SYMBOLS: [&str; 31] = [
 ///
 /// # Errors
 /// If a quote or comment is not closed, or a character begins no token.
-pub fn tokens(text: &str) -> Result<Vec<SpannedToken>, SyntaxError> {
+pub(crate) fn tokens(text: &str) -> Result<Vec<SpannedToken>, SyntaxError> {
     each_token(text).collect()
 }
 
 /// Iterates over the tokens of a text. The iterator continues after an unexpected character, and ends at an unclosed
 /// quote or comment.
-pub fn each_token(text: &str) -> impl Iterator<Item = Result<SpannedToken, SyntaxError>> {
+pub(crate) fn each_token(text: &str) -> impl Iterator<Item = Result<SpannedToken, SyntaxError>> {
     let mut lexer = Lexer {
         text,
         at: 0,

@@ -11,17 +11,18 @@ mod script;
 mod syntax_error;
 mod variables;
 
-pub use ast::*;
+pub(crate) use ast::*;
 #[cfg(test)]
-pub use parser::expression;
-pub use parser::{LIST_MAX, STACK_BYTES, keywords, statements};
-pub use print::quoted;
+pub(crate) use parser::expression;
+pub use parser::keywords;
+pub(crate) use parser::{LIST_MAX, STACK_BYTES, statements};
+pub(crate) use print::quoted;
 pub use script::{ScriptStatement, StatementKind, intent, script, script_file, split};
-pub use syntax_error::{Position, SyntaxError};
+pub(crate) use syntax_error::{Position, SyntaxError};
 pub use variables::Variables;
 
 /// Whether a text may contain the settings of a connector, and so passwords. The text need not be valid SQL.
-pub fn has_connector_settings(text: &str) -> bool {
+pub(crate) fn has_connector_settings(text: &str) -> bool {
     let words = || {
         text.split(|c: char| !c.is_alphanumeric() && c != '_')
             .filter(|word| !word.is_empty())
@@ -40,7 +41,7 @@ pub fn has_connector_settings(text: &str) -> bool {
 }
 
 /// The text of a CREATE statement, with columns added.
-pub fn with_columns(text: &str, columns: &str) -> String {
+pub(crate) fn with_columns(text: &str, columns: &str) -> String {
     let tokens = lexer::tokens(text).unwrap_or_default();
     let mut depth = 0;
     let with = tokens.iter().position(|located| {

@@ -7,7 +7,7 @@ use super::parser::is_reserved;
 use crate::value::double_text;
 
 /// Whether a name needs no quotes.
-pub fn is_plain_identifier(name: &str) -> bool {
+pub(crate) fn is_plain_identifier(name: &str) -> bool {
     let begins = name.starts_with(|c: char| c.is_ascii_uppercase() || c == '_');
     begins
         && name
@@ -17,7 +17,7 @@ pub fn is_plain_identifier(name: &str) -> bool {
 }
 
 /// A name, with back-quotes if it needs them.
-pub fn quoted(name: &str) -> String {
+pub(crate) fn quoted(name: &str) -> String {
     if is_plain_identifier(name) {
         name.to_owned()
     } else {
@@ -51,7 +51,7 @@ impl Display for Comparison {
 
 impl Comparison {
     /// The name in error messages about types.
-    pub fn long_name(self) -> &'static str {
+    pub(crate) fn long_name(self) -> &'static str {
         match self {
             Comparison::Equal => "EQUAL",
             Comparison::NotEqual => "NOT_EQUAL",

@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 /// A position in a text, counted from 1. All positions compare as equal, so that trees compare by content.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Position {
+pub(crate) struct Position {
     pub line: u32,
     pub column: u32,
 }
@@ -25,7 +25,7 @@ impl Display for Position {
 
 /// Why a text is no valid statement, and where.
 #[derive(Clone, Debug)]
-pub struct SyntaxError {
+pub(crate) struct SyntaxError {
     pub at: Position,
     /// The error message.
     pub what: String,
@@ -34,7 +34,7 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
-    pub fn new(at: Position, what: impl Into<String>) -> SyntaxError {
+    pub(crate) fn new(at: Position, what: impl Into<String>) -> SyntaxError {
         SyntaxError {
             at,
             what: what.into(),

@@ -6,7 +6,7 @@ use crate::types::Type;
 
 /// The destination of a query's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueryTarget<'a> {
+pub(crate) enum QueryTarget<'a> {
     /// A stream or table, whose key must be among the selected columns.
     Into(&'a str),
     /// A client, which may receive tombstones for the deleted rows of a table.
@@ -14,11 +14,11 @@ pub enum QueryTarget<'a> {
 }
 
 impl QueryTarget<'_> {
-    pub fn is_client(self) -> bool {
+    pub(crate) fn is_client(self) -> bool {
         matches!(self, QueryTarget::Client { .. })
     }
 
-    pub fn sees_deletions(self) -> bool {
+    pub(crate) fn sees_deletions(self) -> bool {
         self != QueryTarget::Client {
             sees_deletions: false,
         }
@@ -26,7 +26,7 @@ impl QueryTarget<'_> {
 }
 
 /// Completes an error message with the clause.
-pub fn clause_error(clause: &str, refused: CheckError) -> String {
+pub(crate) fn clause_error(clause: &str, refused: CheckError) -> String {
     match refused {
         CheckError::Plain(message)
         | CheckError::UnknownColumn(message)
@@ -43,7 +43,7 @@ pub fn clause_error(clause: &str, refused: CheckError) -> String {
 }
 
 /// Checks that a condition is a boolean.
-pub fn check_condition(
+pub(crate) fn check_condition(
     clause: &str,
     expression: &Expression,
     checked: TypedExpr,

@@ -22,7 +22,7 @@ impl Repartition {
     }
 
     /// Whether it carries the rows of a query's only source, with their own keys and columns.
-    pub fn keeps_source_rows(&self) -> bool {
+    pub(crate) fn keeps_source_rows(&self) -> bool {
         self.name == SOURCE_REPARTITION
     }
 }
@@ -30,7 +30,10 @@ impl Repartition {
 impl PlanNode {
     /// Sends the chosen sources through repartition topics, where the plan would read them by key as they are partitioned.
     /// Returns their names.
-    pub fn repartition_sources(&mut self, is_chosen: impl Fn(&DataSource) -> bool) -> BTreeSet<String> {
+    pub(crate) fn repartition_sources(
+        &mut self,
+        is_chosen: impl Fn(&DataSource) -> bool,
+    ) -> BTreeSet<String> {
         let Some(node) = self.keyed_input() else {
             return self.repartition_join_sources(is_chosen);
         };

@@ -17,7 +17,7 @@ use crate::types::Type;
 
 /// A topic that must exist, or is created with these settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicSpec {
+pub(crate) struct TopicSpec {
     pub name: String,
     pub partitions: Option<i32>,
     pub replicas: Option<i16>,
@@ -30,13 +30,13 @@ pub struct TopicSpec {
 
 impl TopicSpec {
     /// Whether records are deleted when they are old.
-    pub fn expires(&self) -> bool {
+    pub(crate) fn expires(&self) -> bool {
         self.policy != "compact"
     }
 
     /// Returns the topic's `retention.ms`, given the retention of the query's source. -1 means unlimited, and `None`
     /// leaves the choice to the broker.
-    pub fn retention_with(&self, source_ms: Option<i64>) -> Option<i64> {
+    pub(crate) fn retention_with(&self, source_ms: Option<i64>) -> Option<i64> {
         let retentions_ms = self.retention_ms.or(source_ms).into_iter().chain(self.windows_ms);
         retentions_ms
             .max_by_key(|ms| ms.cast_unsigned())
@@ -106,7 +106,7 @@ fn name_is_free(
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn create_source(
+pub(crate) fn create_source(
     catalog: &Catalog,
     settings: &Settings,
     create: &CreateSource,
@@ -156,7 +156,10 @@ pub fn create_source(
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn formats(properties: &WithProperties, settings: &Settings) -> Result<(FormatKind, FormatKind), String> {
+pub(crate) fn formats(
+    properties: &WithProperties,
+    settings: &Settings,
+) -> Result<(FormatKind, FormatKind), String> {
     let (key, value) = properties.formats()?;
     let standard = |name: &str| {
         let given = settings.get(&format!("ksql.persistence.default.format.{name}"));
@@ -287,7 +290,7 @@ fn check_timestamp(timestamp: &TimestampColumn, source: &DataSource) -> Result<(
 
 /// The stream or table that a query writes to, and how its rows are written.
 #[derive(Clone, Debug)]
-pub struct CreateAsPlan {
+pub(crate) struct CreateAsPlan {
     pub source: DataSource,
     pub sink: Sink,
     pub plan: QueryPlan,
@@ -298,7 +301,7 @@ pub struct CreateAsPlan {
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn create_as(
+pub(crate) fn create_as(
     catalog: &Catalog,
     settings: &Settings,
     create: &CreateAsSelect,
@@ -407,7 +410,7 @@ fn sink(target: &DataSource, plan: &QueryPlan) -> Sink {
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn insert_into(
+pub(crate) fn insert_into(
     catalog: &Catalog,
     settings: &Settings,
     target: &str,
@@ -463,7 +466,7 @@ pub fn insert_into(
 impl QueryPlan {
     /// Returns the size of the query's record cache. Only a query that produces a table has one, because a stream must
     /// emit every row.
-    pub fn cache_bytes(&self, settings: &Settings) -> usize {
+    pub(crate) fn cache_bytes(&self, settings: &Settings) -> usize {
         match self.kind {
             SourceKind::Table => settings.cache_bytes(),
             SourceKind::Stream => 0,
@@ -489,7 +492,7 @@ impl QueryPlan {
 ///
 /// # Errors
 /// With ksqlDB's messages.
-pub fn alter(
+pub(crate) fn alter(
     catalog: &Catalog,
     kind: SourceKind,
     name: &str,

@@ -5,7 +5,7 @@ use crate::language::WindowShape;
 
 impl PlanNode {
     /// Prints this node and its inputs.
-    pub fn explain(&self, depth: usize) -> String {
+    pub(crate) fn explain(&self, depth: usize) -> String {
         let (name, description, inputs) = match self {
             PlanNode::Read(read) => (
                 "SOURCE",

@@ -16,7 +16,7 @@ use crate::types::Type;
 /// How many windows may contain one row. Each is an entry of the state, and a row of the result.
 const WINDOWS_MAX: i64 = 10_000;
 
-pub fn group(
+pub(crate) fn group(
     catalog: &Catalog,
     settings: &Settings,
     query: &Query,

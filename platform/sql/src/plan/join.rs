@@ -47,7 +47,7 @@ fn unknown_source(on: &Expression, scope: &Scope) -> Option<String> {
 }
 
 /// The two sides of a join condition.
-pub struct JoinOperands {
+pub(crate) struct JoinOperands {
     left: Expression,
     right: Expression,
     /// Whether the right side was written first.
@@ -57,7 +57,7 @@ pub struct JoinOperands {
 impl JoinOperands {
     /// # Errors
     /// If the condition is not an equation between the two sides of the join.
-    pub fn new(join: &Join, both: &Scope) -> Result<JoinOperands, String> {
+    pub(crate) fn new(join: &Join, both: &Scope) -> Result<JoinOperands, String> {
         if let Some(unknown) = unknown_source(&join.on, both) {
             return Err(unknown);
         }
@@ -102,7 +102,7 @@ impl JoinOperands {
     }
 
     /// Joins two relations; `more` is the number of joins that follow.
-    pub fn join(
+    pub(crate) fn join(
         self,
         left: Relation,
         right: Relation,

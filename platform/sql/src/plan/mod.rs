@@ -14,17 +14,17 @@ mod join;
 mod node;
 mod projection;
 mod properties;
-pub mod pull;
+pub(crate) mod pull;
 mod query;
 mod relation;
 mod replace;
 
-pub use clause::QueryTarget;
-pub use create::{TopicSpec, alter, create_as, create_source, formats, insert_into};
-pub use node::{
+pub(crate) use clause::QueryTarget;
+pub(crate) use create::{TopicSpec, alter, create_as, create_source, formats, insert_into};
+pub(crate) use node::{
     Aggregation, ForeignKeyJoin, JoinLayout, KeyColumn, PlanNode, QueryPlan, Repartition, Sink, SourceNode,
     StreamJoin, Suppression, WindowSpan, WindowSpec,
 };
-pub use properties::WithProperties;
-pub use query::plan;
-pub use replace::check_replacement;
+pub(crate) use properties::WithProperties;
+pub(crate) use query::plan;
+pub(crate) use replace::check_replacement;

@@ -8,7 +8,7 @@ use crate::language::{JoinKind, SourceKind, WindowShape};
 
 /// The plan of a query, and its result columns.
 #[derive(Clone, Debug)]
-pub struct QueryPlan {
+pub(crate) struct QueryPlan {
     pub root: PlanNode,
     pub kind: SourceKind,
     pub key: Vec<Column>,
@@ -29,7 +29,7 @@ pub struct QueryPlan {
 
 /// A part of the key that identifies a row of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyColumn {
+pub(crate) enum KeyColumn {
     /// The key column with this index.
     Part(usize),
     WindowStart,
@@ -38,7 +38,7 @@ pub enum KeyColumn {
 
 /// A node of a query plan. Its output is the input of exactly one other node.
 #[derive(Clone, Debug)]
-pub enum PlanNode {
+pub(crate) enum PlanNode {
     Read(Box<SourceNode>),
     /// Stores the rows of a table, so that changes include the previous row, and joins can look up rows.
     Materialize(Box<PlanNode>),
@@ -67,7 +67,7 @@ pub enum PlanNode {
 
 impl PlanNode {
     /// Whether its output is the changes of a table.
-    pub fn is_table(&self) -> bool {
+    pub(crate) fn is_table(&self) -> bool {
         match self {
             PlanNode::Read(read) => read.source.kind == SourceKind::Table,
             PlanNode::Filter(inner, _)
@@ -85,7 +85,7 @@ impl PlanNode {
     }
 
     /// The span of the windows in which a plan aggregates its result.
-    pub fn window_span(&self) -> Option<WindowSpan> {
+    pub(crate) fn window_span(&self) -> Option<WindowSpan> {
         let window = match self {
             PlanNode::Filter(inner, _) | PlanNode::Select(inner, _) | PlanNode::Final(inner, _) => {
                 return inner.window_span();
@@ -105,12 +105,12 @@ impl PlanNode {
 }
 
 #[derive(Clone, Debug)]
-pub struct SourceNode {
+pub(crate) struct SourceNode {
     pub source: DataSource,
 }
 
 #[derive(Clone, Debug)]
-pub struct Repartition {
+pub(crate) struct Repartition {
     /// The suffix of the topic's name.
     pub name: String,
     pub format: Format,
@@ -121,7 +121,7 @@ pub struct Repartition {
 
 /// Groups rows with the same key. The result has the key's columns, the results, and the bounds of the window.
 #[derive(Clone, Debug)]
-pub struct Aggregation {
+pub(crate) struct Aggregation {
     pub calls: Vec<aggregate::AggregateCall>,
     pub window: Option<WindowSpec>,
     /// Whether the input is a table, whose rows can be deleted.
@@ -130,7 +130,7 @@ pub struct Aggregation {
 
 /// The windows of an aggregation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WindowSpec {
+pub(crate) struct WindowSpec {
     pub shape: WindowShape,
     pub grace_ms: i64,
     /// How long a window can be queried.
@@ -139,7 +139,7 @@ pub struct WindowSpec {
 
 /// How long a window lasts after the time of a row in it, at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WindowSpan {
+pub(crate) struct WindowSpan {
     /// Until it ends.
     pub size_ms: i64,
     /// Until its grace period is over too.
@@ -148,7 +148,7 @@ pub struct WindowSpan {
 
 /// The parameters of EMIT FINAL: a window's result is emitted after this grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Suppression {
+pub(crate) struct Suppression {
     pub grace_ms: i64,
     /// The size of a window, or the gap of a session.
     pub size_ms: i64,
@@ -158,7 +158,7 @@ pub struct Suppression {
 
 /// The result columns of a join: those of the left row, those of the right row, and the key if neither has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JoinLayout {
+pub(crate) struct JoinLayout {
     pub kind: JoinKind,
     pub left: usize,
     pub right: usize,
@@ -166,7 +166,7 @@ pub struct JoinLayout {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamJoin {
+pub(crate) struct StreamJoin {
     pub layout: JoinLayout,
     pub before_ms: i64,
     pub after_ms: i64,
@@ -176,7 +176,7 @@ pub struct StreamJoin {
 }
 
 #[derive(Clone, Debug)]
-pub struct ForeignKeyJoin {
+pub(crate) struct ForeignKeyJoin {
     pub layout: JoinLayout,
     /// The key of the right table, computed from the left row.
     pub foreign: CompiledExpr,
@@ -187,7 +187,7 @@ pub struct ForeignKeyJoin {
 
 /// The topic for the result, and its formats.
 #[derive(Clone, Debug)]
-pub struct Sink {
+pub(crate) struct Sink {
     pub topic: String,
     pub key_format: Format,
     pub value_format: Format,

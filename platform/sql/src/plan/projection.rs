@@ -12,14 +12,18 @@ use crate::types::Type;
 
 /// A column of the result.
 #[derive(Clone, Debug)]
-pub struct OutputColumn {
+pub(crate) struct OutputColumn {
     pub name: String,
     pub code: CompiledExpr,
     pub ty: Type,
 }
 
 impl OutputColumn {
-    pub fn new(name: String, checked: TypedExpr, expression: &Expression) -> Result<OutputColumn, String> {
+    pub(crate) fn new(
+        name: String,
+        checked: TypedExpr,
+        expression: &Expression,
+    ) -> Result<OutputColumn, String> {
         let ty = checked.ty.ok_or_else(|| {
             format!(
                 "Can't infer a type of {expression}. Please explicitly cast it to a required type, e.g. CAST({expression} AS VARCHAR)."
@@ -39,7 +43,7 @@ fn column_reference(column: &ScopeColumn) -> Expression {
 }
 
 /// Generates unique column names.
-pub struct NameGenerator {
+pub(crate) struct NameGenerator {
     taken: BTreeSet<String>,
     /// The last number appended to each name, so that the search for a free name need not start over.
     numbers: BTreeMap<String, usize>,
@@ -47,7 +51,7 @@ pub struct NameGenerator {
 }
 
 impl NameGenerator {
-    pub fn new<'a>(columns: impl Iterator<Item = &'a ScopeColumn>) -> NameGenerator {
+    pub(crate) fn new<'a>(columns: impl Iterator<Item = &'a ScopeColumn>) -> NameGenerator {
         NameGenerator {
             taken: columns.map(|column| column.name.clone()).collect(),
             numbers: BTreeMap::new(),
@@ -86,7 +90,7 @@ impl NameGenerator {
     }
 
     /// Takes a name for a computed key.
-    pub fn computed(&mut self, expression: &Expression) -> String {
+    pub(crate) fn computed(&mut self, expression: &Expression) -> String {
         let name = match expression {
             Expression::Field(_, name) if !self.taken.contains(name) => name.clone(),
             _ => self.numbered(),
@@ -113,7 +117,7 @@ impl SelectList {
 
 /// # Errors
 /// If a source or query has too many columns.
-pub fn check_width(columns: usize) -> Result<(), String> {
+pub(crate) fn check_width(columns: usize) -> Result<(), String> {
     if columns <= LIST_MAX {
         return Ok(());
     }
@@ -121,7 +125,7 @@ pub fn check_width(columns: usize) -> Result<(), String> {
 }
 
 /// The expressions of a SELECT with their names; expands `*`.
-pub fn expand_select(
+pub(crate) fn expand_select(
     query: &Query,
     relation: &Relation,
     purpose: QueryTarget<'_>,
@@ -251,7 +255,7 @@ fn default_name(expression: &Expression, relation: &Relation, names: &mut NameGe
 }
 
 /// Plans the final projection, which builds the rows for the sink or the client.
-pub fn project(
+pub(crate) fn project(
     relation: Relation,
     mut items: Vec<OutputColumn>,
     purpose: QueryTarget<'_>,

@@ -36,12 +36,12 @@ const PROPERTY_NAMES: [&str; 22] = [
 
 /// A WITH clause.
 #[derive(Clone, Debug, Default)]
-pub struct WithProperties(BTreeMap<String, Expression>);
+pub(crate) struct WithProperties(BTreeMap<String, Expression>);
 
 impl WithProperties {
     /// # Errors
     /// For unknown names.
-    pub fn new(raw: &language::Properties) -> Result<WithProperties, String> {
+    pub(crate) fn new(raw: &language::Properties) -> Result<WithProperties, String> {
         let unknown: Vec<_> = raw
             .iter()
             .map(|(name, _)| name.as_str())
@@ -75,36 +75,36 @@ impl WithProperties {
             .transpose()
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
-    pub fn topic(&self) -> Option<String> {
+    pub(crate) fn topic(&self) -> Option<String> {
         self.text("KAFKA_TOPIC")
     }
 
-    pub fn query_id(&self) -> Option<String> {
+    pub(crate) fn query_id(&self) -> Option<String> {
         self.text("QUERY_ID").map(|id| id.to_uppercase())
     }
 
-    pub fn partitions(&self) -> Result<Option<i32>, String> {
+    pub(crate) fn partitions(&self) -> Result<Option<i32>, String> {
         self.number("PARTITIONS")
     }
 
-    pub fn replicas(&self) -> Result<Option<i16>, String> {
+    pub(crate) fn replicas(&self) -> Result<Option<i16>, String> {
         self.number("REPLICAS")
     }
 
-    pub fn retention_ms(&self) -> Result<Option<i64>, String> {
+    pub(crate) fn retention_ms(&self) -> Result<Option<i64>, String> {
         self.number("RETENTION_MS")
     }
 
-    pub fn cleanup_policy(&self) -> Option<String> {
+    pub(crate) fn cleanup_policy(&self) -> Option<String> {
         self.text("CLEANUP_POLICY")
     }
 
     /// `side` is `KEY` or `VALUE`.
-    pub fn schema_id(&self, side: &str) -> Result<Option<i32>, String> {
+    pub(crate) fn schema_id(&self, side: &str) -> Result<Option<i32>, String> {
         self.number(&format!("{side}_SCHEMA_ID"))
     }
 
@@ -112,7 +112,7 @@ impl WithProperties {
     ///
     /// # Errors
     /// With ksqlDB's messages.
-    pub fn formats(&self) -> Result<(Option<FormatKind>, Option<FormatKind>), String> {
+    pub(crate) fn formats(&self) -> Result<(Option<FormatKind>, Option<FormatKind>), String> {
         let kind = |name| self.text(name).map(|text| FormatKind::parse(&text)).transpose();
         let (both, key, value) = (kind("FORMAT")?, kind("KEY_FORMAT")?, kind("VALUE_FORMAT")?);
         for (name, raw) in [("KEY_FORMAT", key), ("VALUE_FORMAT", value)] {
@@ -129,7 +129,7 @@ impl WithProperties {
     ///
     /// # Errors
     /// For an invalid delimiter, or an option that the format does not have.
-    pub fn complete(&self, mut format: Format, side: &str) -> Result<Format, String> {
+    pub(crate) fn complete(&self, mut format: Format, side: &str) -> Result<Format, String> {
         let name = format!("{side}_DELIMITER");
         if let Some(text) = self.text(&name) {
             let invalid = |what: &str| {
@@ -189,7 +189,7 @@ impl WithProperties {
     ///
     /// # Errors
     /// If the format or the columns do not allow this choice.
-    pub fn unwrapped(
+    pub(crate) fn unwrapped(
         &self,
         kind: FormatKind,
         columns: usize,
@@ -214,7 +214,7 @@ impl WithProperties {
         Ok(Some(!wrapped))
     }
 
-    pub fn timestamp(&self) -> Option<TimestampColumn> {
+    pub(crate) fn timestamp(&self) -> Option<TimestampColumn> {
         let name = self.text("TIMESTAMP")?;
         let plain = name.strip_prefix('`').and_then(|name| name.strip_suffix('`'));
         Some(TimestampColumn {
@@ -225,7 +225,7 @@ impl WithProperties {
 
     /// # Errors
     /// With ksqlDB's messages.
-    pub fn window(&self) -> Result<Option<WindowKind>, String> {
+    pub(crate) fn window(&self) -> Result<Option<WindowKind>, String> {
         let size = self.text("WINDOW_SIZE");
         let size_ms = size.as_deref().map(parse_duration).transpose().map_err(|error| {
             format!("Configuration WINDOW_SIZE is invalid: {error}. Example valid value: '10 SECONDS'")
@@ -261,7 +261,7 @@ impl WithProperties {
 ///
 /// # Errors
 /// A description of the error.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<i64, String> {
     let invalid = |what: String| format!("Invalid duration: '{text}'. {what}");
     let (count, unit) = text
         .trim()

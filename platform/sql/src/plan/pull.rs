@@ -18,7 +18,7 @@ const SCAN: &str = "Query requires table scan to be enabled.";
 
 /// # Errors
 /// With ksqlDB's messages.
-pub fn check_clauses(query: &Query) -> Result<(), String> {
+pub(crate) fn check_clauses(query: &Query) -> Result<(), String> {
     let refused = [
         (!query.joins.is_empty(), "JOIN"),
         (query.window.is_some(), "WINDOW"),
@@ -36,7 +36,7 @@ pub fn check_clauses(query: &Query) -> Result<(), String> {
 
 /// # Errors
 /// With ksqlDB's reason, and the property that allows the query.
-pub fn check_settings(catalog: &Catalog, settings: &Settings, query: &Query) -> Result<(), String> {
+pub(crate) fn check_settings(catalog: &Catalog, settings: &Settings, query: &Query) -> Result<(), String> {
     let Some(source) = catalog.get(&query.from.source) else {
         return Ok(());
     };

@@ -15,7 +15,7 @@ use crate::settings::Settings;
 
 /// # Errors
 /// With ksqlDB's messages.
-pub fn plan(
+pub(crate) fn plan(
     catalog: &Catalog,
     settings: &Settings,
     query: &Query,

@@ -13,11 +13,12 @@ use crate::settings::Settings;
 use crate::types::Type;
 
 /// The pseudo columns that every row has in addition to its source's columns.
-pub const PSEUDO_COLUMNS: [&str; 5] = ["ROWTIME", "ROWPARTITION", "ROWOFFSET", "WINDOWSTART", "WINDOWEND"];
+pub(crate) const PSEUDO_COLUMNS: [&str; 5] =
+    ["ROWTIME", "ROWPARTITION", "ROWOFFSET", "WINDOWSTART", "WINDOWEND"];
 
 /// The planned FROM clause: its plan node, and the columns that SELECT and the other clauses can use.
 #[derive(Clone, Debug)]
-pub struct Relation {
+pub(crate) struct Relation {
     pub node: PlanNode,
     pub columns: Vec<ScopeColumn>,
     /// Each key column, with the expressions that are known to equal it.
@@ -36,7 +37,7 @@ pub struct Relation {
 }
 
 #[derive(Clone, Debug)]
-pub struct KeyPart {
+pub(crate) struct KeyPart {
     /// Any of these columns in the SELECT list counts as the key.
     pub codes: Vec<CompiledExpr>,
     /// Expressions that always have the key's value.
@@ -52,7 +53,7 @@ pub struct KeyPart {
 type Types = BTreeMap<String, Type>;
 
 /// The columns of an input row: key, value, headers, then those of every row.
-pub fn source_scope(source: &DataSource, alias: &str) -> Vec<ScopeColumn> {
+pub(crate) fn source_scope(source: &DataSource, alias: &str) -> Vec<ScopeColumn> {
     let headers = source
         .headers
         .iter()
@@ -122,7 +123,7 @@ fn plan_source(catalog: &Catalog, relation: &language::AliasedSource) -> Result<
     })
 }
 
-pub fn plan_from(catalog: &Catalog, settings: &Settings, query: &Query) -> Result<Relation, String> {
+pub(crate) fn plan_from(catalog: &Catalog, settings: &Settings, query: &Query) -> Result<Relation, String> {
     let first = plan_source(catalog, &query.from)?;
     let mut names = vec![&query.from];
     let mut columns = first.columns.clone();
@@ -161,7 +162,7 @@ pub fn plan_from(catalog: &Catalog, settings: &Settings, query: &Query) -> Resul
 }
 
 /// Rejects the KAFKA value format, because it holds only one column, which is not enough for a join or an aggregation.
-pub fn check_formats(sides: &[&Relation], clause: &str) -> Result<(), String> {
+pub(crate) fn check_formats(sides: &[&Relation], clause: &str) -> Result<(), String> {
     let plain = sides
         .iter()
         .filter(|side| side.value_format.kind == FormatKind::Kafka && !side.joined);
@@ -179,7 +180,7 @@ pub fn check_formats(sides: &[&Relation], clause: &str) -> Result<(), String> {
 }
 
 /// Adds the source to every column, as in errors about joins and keys.
-pub fn qualify(expression: &Expression, scope: &Scope) -> Result<Expression, String> {
+pub(crate) fn qualify(expression: &Expression, scope: &Scope) -> Result<Expression, String> {
     let mut named = expression.clone();
     let types = Types::new();
     let mut pending = vec![&mut named];
@@ -204,7 +205,7 @@ pub fn qualify(expression: &Expression, scope: &Scope) -> Result<Expression, Str
 }
 
 /// Removes the sources of columns.
-pub fn unqualify(expression: &Expression) -> Expression {
+pub(crate) fn unqualify(expression: &Expression) -> Expression {
     let mut named = expression.clone();
     let mut pending = vec![&mut named];
     while let Some(part) = pending.pop() {
@@ -218,7 +219,7 @@ pub fn unqualify(expression: &Expression) -> Expression {
 }
 
 /// Stores a table's rows, for joins.
-pub fn materialize(node: PlanNode) -> Box<PlanNode> {
+pub(crate) fn materialize(node: PlanNode) -> Box<PlanNode> {
     Box::new(match node {
         PlanNode::MaterializeMatching(..) => node,
         _ => PlanNode::Materialize(Box::new(node)),

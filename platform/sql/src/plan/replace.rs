@@ -13,7 +13,7 @@ fn require_same(is_same: bool, what: &'static str) -> CheckResult {
 ///
 /// # Errors
 /// A description of any other change.
-pub fn check_replacement(
+pub(crate) fn check_replacement(
     (old, old_sink): (&QueryPlan, &Sink),
     (new, new_sink): (&QueryPlan, &Sink),
 ) -> CheckResult {

@@ -11,12 +11,12 @@ use klamm_protocol::ids::TopicPartition;
 /// How often a query counts the partitions of its sources.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct AddedPartitions {
+pub(crate) struct AddedPartitions {
     checked_at: Instant,
 }
 
 impl AddedPartitions {
-    pub fn new() -> AddedPartitions {
+    pub(crate) fn new() -> AddedPartitions {
         AddedPartitions {
             checked_at: Instant::now(),
         }
@@ -24,7 +24,7 @@ impl AddedPartitions {
 
     /// If a topic has got more partitions than `known`, returns all partitions with the positions at which to go on.
     /// The topics keep their order. Call it only when all fetched records are processed.
-    pub async fn check(
+    pub(crate) async fn check(
         &mut self,
         admin: &Admin,
         known: &[TopicPartition],

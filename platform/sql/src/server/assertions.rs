@@ -22,7 +22,7 @@ impl Server {
     ///
     /// # Errors
     /// Describes the mismatch that remains when the timeout expires.
-    pub async fn assert(&self, statement: &Statement) -> Result<(), String> {
+    pub(crate) async fn assert(&self, statement: &Statement) -> Result<(), String> {
         let since = Instant::now();
         loop {
             let (seen, timeout) = match statement {

@@ -22,12 +22,12 @@ use crate::metastore::{Metastore, PersistentQuery, StatementEffects};
 use crate::settings::Settings;
 
 /// The name of SQL's requests in the audit log.
-pub const AUDIT_REQUEST_NAME: &str = "SQL";
+pub(crate) const AUDIT_REQUEST_NAME: &str = "SQL";
 
 /// The user who created each source, query and type, in stored form. An object that was created with the server's own
 /// rights has no owner.
 #[derive(Clone, Debug, Default)]
-pub struct Owners {
+pub(crate) struct Owners {
     sources: BTreeMap<String, String>,
     queries: BTreeMap<String, String>,
     /// Lists every type, even without an owner, so that `IF NOT EXISTS` cannot take one over.
@@ -38,7 +38,7 @@ pub struct Owners {
 
 impl Owners {
     /// Notes the owner of a statement that was applied to `metastore`.
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         metastore: &Metastore,
         statement: &Statement,
@@ -76,7 +76,7 @@ impl Owners {
         }
     }
 
-    pub fn of_query(&self, id: &str) -> Option<&str> {
+    pub(crate) fn of_query(&self, id: &str) -> Option<&str> {
         self.queries.get(id).map(String::as_str)
     }
 }
@@ -92,7 +92,7 @@ fn source_of(statement: &Statement) -> Option<&str> {
 }
 
 /// The topics of a query's sources.
-pub fn input_topics<'a>(
+pub(crate) fn input_topics<'a>(
     metastore: &'a Metastore,
     query: &'a PersistentQuery,
 ) -> impl Iterator<Item = &'a str> {
@@ -104,16 +104,16 @@ pub fn input_topics<'a>(
     sources.map(|source| source.topic.as_str())
 }
 
-pub fn is_authorized(account: &Account, operation: Operation, topic: &str) -> bool {
+pub(crate) fn is_authorized(account: &Account, operation: Operation, topic: &str) -> bool {
     account.may(operation, (ResourceType::Topic, topic))
 }
 
-pub fn require(account: &Account, operation: Operation, topic: &str) -> Result<(), String> {
+pub(crate) fn require(account: &Account, operation: Operation, topic: &str) -> Result<(), String> {
     account.require(AUDIT_REQUEST_NAME, operation, (ResourceType::Topic, topic))
 }
 
 /// Returns the subset of the metastore that a user may see.
-pub fn visible_metastore(account: &Account, metastore: &Metastore, owners: &Owners) -> Metastore {
+pub(crate) fn visible_metastore(account: &Account, metastore: &Metastore, owners: &Owners) -> Metastore {
     let describes = |topic: &str| is_authorized(account, Operation::Describe, topic);
     let mut seen = metastore.clone();
     // The errors of a query quote the records that it reads.
@@ -148,7 +148,7 @@ pub fn visible_metastore(account: &Account, metastore: &Metastore, owners: &Owne
 ///
 /// # Errors
 /// Fails if the user lacks a right. The message names nothing that the user may not see.
-pub fn check(
+pub(crate) fn check(
     account: &Account,
     (metastore, owners): (&Metastore, &Owners),
     parsed: &ParsedStatement,

@@ -16,13 +16,11 @@ use tokio::time::{sleep, timeout};
 use super::authorization::Owners;
 use super::entities::command_id;
 use super::error::ServerError;
-use super::layout;
 use super::node::{CommandResult, Server};
 use super::persistent::{self, QueryHealth};
-use super::saved_offsets;
 use super::services::QueryServices;
 use super::system::{blocking, run_on_large_stack};
-use super::thread_pool;
+use super::{layout, saved_offsets, thread_pool};
 use crate::language;
 use crate::metastore::{CommandFacts, CommandRules, Metastore, PersistentQuery, StatementEffects};
 use crate::plan::QueryPlan;
@@ -48,7 +46,7 @@ const POLL_INTERVAL_SINGLE_NODE: Duration = Duration::from_secs(30);
 const SAVE_BACKOFF: Duration = Duration::from_secs(30);
 
 /// A query that is running on this node.
-pub struct QueryRunner {
+pub(crate) struct QueryRunner {
     plan: Arc<QueryPlan>,
     stop: watch::Sender<bool>,
     /// Each closes when its worker has ended.
@@ -86,18 +84,18 @@ impl QueryRunner {
     }
 
     /// Returns the combined health of the query's workers.
-    pub fn health(&self) -> QueryHealth {
+    pub(crate) fn health(&self) -> QueryHealth {
         let all = self.workers.iter().map(|health| health.borrow().clone());
         all.reduce(QueryHealth::and).unwrap_or_default()
     }
 
     /// Signals the query's workers to stop.
-    pub fn request_stop(&self) {
+    pub(crate) fn request_stop(&self) {
         self.stop.send_replace(true);
     }
 
     /// Stops the query, and waits until its workers have ended.
-    pub async fn end(mut self) {
+    pub(crate) async fn end(mut self) {
         self.request_stop();
         for health in &mut self.workers {
             while health.changed().await.is_ok() {}
@@ -112,7 +110,7 @@ impl Drop for QueryRunner {
 }
 
 /// Consumes the command topic and applies each command, for as long as the server runs.
-pub async fn follow(server: Arc<Server>) {
+pub(crate) async fn follow(server: Arc<Server>) {
     loop {
         let Err(failure) = follow_once(&server).await;
         tracing::warn!("SQL cannot read its topic of statements, and tries again in 5 s: {failure}");
@@ -312,7 +310,7 @@ impl Server {
     }
 
     /// Waits until this node has applied the command at an offset; `false` if that takes too long.
-    pub async fn has_applied(&self, offset: i64) -> bool {
+    pub(crate) async fn has_applied(&self, offset: i64) -> bool {
         self.begun.notify_one();
         let mut applied = self.applied.subscribe();
         let is_applied = async { drop(applied.wait_for(|next| *next > offset).await) };
@@ -324,7 +322,7 @@ impl Server {
     }
 
     /// Waits until a node that has just started knows the streams and tables.
-    pub async fn await_replay(&self) -> Result<(), ServerError> {
+    pub(crate) async fn await_replay(&self) -> Result<(), ServerError> {
         match self.has_replayed() {
             true => Ok(()),
             false => self.catch_up().await,
@@ -332,7 +330,7 @@ impl Server {
     }
 
     /// Fails if the statements are copied from another cluster. This node does not know their streams and tables then.
-    pub async fn check_writable(&self) -> Result<(), ServerError> {
+    pub(crate) async fn check_writable(&self) -> Result<(), ServerError> {
         let admin = Admin::new(self.as_server_user().cluster().await?);
         match admin.is_mirror(&TOPIC).await? {
             true => Err(ServerError::Unavailable(format!(
@@ -343,7 +341,7 @@ impl Server {
     }
 
     /// Waits until this node has applied all present commands.
-    pub async fn catch_up(&self) -> Result<(), ServerError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), ServerError> {
         let admin = Admin::new(self.as_server_user().cluster().await?);
         if !has_commands(&admin).await? {
             return Ok(());
@@ -359,7 +357,7 @@ impl Server {
     }
 
     /// Writes a command, and waits until this node has applied it.
-    pub async fn submit(
+    pub(crate) async fn submit(
         &self,
         text: &str,
         settings: &Settings,
@@ -395,7 +393,7 @@ impl Server {
     ///
     /// # Errors
     /// Returns the query's error if it fails before that.
-    pub async fn await_start(&self, id: &str) -> Result<(), String> {
+    pub(crate) async fn await_start(&self, id: &str) -> Result<(), String> {
         let first = |runner: &QueryRunner| runner.workers[0].clone();
         let Some(mut health) = self.shared().runners.get(id).map(first) else {
             return Ok(());

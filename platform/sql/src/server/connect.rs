@@ -115,7 +115,7 @@ impl ConnectClient {
 
 /// The Connect client together with the identity of the user who sent the current request.
 #[derive(Default)]
-pub struct ConnectSession {
+pub(crate) struct ConnectSession {
     connect: ConnectClient,
     account: Option<Account>,
     /// The console's requests do not come through a port. It sends them only for users who may change connectors on its
@@ -147,7 +147,7 @@ impl ConnectSession {
     ///
     /// # Errors
     /// Connect's refusal with its status, or why there is no response.
-    pub async fn request(
+    pub(crate) async fn request(
         &self,
         method: Method,
         path: &str,

@@ -40,7 +40,7 @@ impl Server {
     ///
     /// # Errors
     /// With the status of Connect's refusal.
-    pub async fn connector(
+    pub(crate) async fn connector(
         &self,
         what: &ConnectorStatement,
         text: &str,

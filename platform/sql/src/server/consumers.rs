@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 /// For each topic, how many of its partitions are assigned to members, and in how many groups. ksqlDB calls the first
 /// number consumers.
-pub async fn by_topic(admin: &Admin) -> Result<BTreeMap<Str, (usize, usize)>, Error> {
+pub(crate) async fn by_topic(admin: &Admin) -> Result<BTreeMap<Str, (usize, usize)>, Error> {
     let mut counts: BTreeMap<Str, (usize, usize)> = BTreeMap::new();
     for listed in admin.groups().await? {
         let members = match admin.group(&listed.group).await {
@@ -29,7 +29,7 @@ pub async fn by_topic(admin: &Admin) -> Result<BTreeMap<Str, (usize, usize)>, Er
 }
 
 /// The committed offsets of a query's group, beside the start and the end of each partition.
-pub async fn offset_summary(admin: &Admin, group: &Str) -> Result<Value, Error> {
+pub(crate) async fn offset_summary(admin: &Admin, group: &Str) -> Result<Value, Error> {
     let committed = admin.committed(group).await?;
     let all = |spec| {
         committed

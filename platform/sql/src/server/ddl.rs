@@ -9,15 +9,14 @@ use klamm_http::audit::PendingChange;
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::{Value, json};
 
-use super::authorization;
 use super::entities::{command_id, entity};
 use super::error::ServerError;
-use super::layout;
 use super::names::{group_id, owner_of};
 use super::node::Server;
 use super::persistent::retention_for_windows;
 use super::processing_log::{LOG_STREAM, create_log_topic, log_statement};
 use super::query_facts::partitions_if_empty;
+use super::{authorization, layout};
 use crate::catalog::PROCESSING_LOG_TOPIC;
 use crate::engine::Topology;
 use crate::format::{Format, RecordSide};
@@ -104,7 +103,7 @@ fn reads_source(statement: &Statement, name: &str) -> bool {
 
 impl Server {
     /// Creates the stream of the processing log when the first statement reads it.
-    pub async fn ensure_log_stream(&self, statements: &[ParsedStatement]) -> Result<(), ServerError> {
+    pub(crate) async fn ensure_log_stream(&self, statements: &[ParsedStatement]) -> Result<(), ServerError> {
         let creates = |parsed: &ParsedStatement| matches!(&parsed.statement, Statement::Create(create) if create.name == LOG_STREAM);
         let mut before = statements.iter().take_while(|parsed| !creates(parsed));
         if before.any(|parsed| reads_source(&parsed.statement, LOG_STREAM))
@@ -126,7 +125,7 @@ impl Server {
 
     /// Adds the columns from the schema registry to a CREATE that declares none for its key or value, so that a replay
     /// does not depend on the registry.
-    pub async fn with_columns(
+    pub(crate) async fn with_columns(
         &self,
         one: &ParsedStatement,
         settings: &Settings,
@@ -182,7 +181,11 @@ impl Server {
     }
 
     /// Runs a statement that changes the metastore.
-    pub async fn run_ddl(&self, parsed: &ParsedStatement, settings: &Settings) -> Result<Value, ServerError> {
+    pub(crate) async fn run_ddl(
+        &self,
+        parsed: &ParsedStatement,
+        settings: &Settings,
+    ) -> Result<Value, ServerError> {
         // Audit only the command id, because the statement's text may contain data.
         let change = self.begin_change(command_id(&parsed.statement));
         let changed = self.try_run_ddl(parsed, settings).await;

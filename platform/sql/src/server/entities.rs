@@ -11,14 +11,14 @@ use crate::value::Row;
 
 /// An error response: ksqlDB's error code, a message, and the statement.
 #[derive(Debug)]
-pub struct RestError {
+pub(crate) struct RestError {
     pub code: u32,
     pub message: String,
     pub statement: Option<String>,
 }
 
 impl RestError {
-    pub fn generic(code: u32, message: impl Into<String>) -> RestError {
+    pub(crate) fn generic(code: u32, message: impl Into<String>) -> RestError {
         RestError {
             code,
             message: message.into(),
@@ -27,7 +27,7 @@ impl RestError {
     }
 
     /// Builds the error for a statement. It omits a statement that has connector settings, because clients log errors.
-    pub fn statement(message: impl Into<String>, text: &str) -> RestError {
+    pub(crate) fn statement(message: impl Into<String>, text: &str) -> RestError {
         let text = if has_connector_settings(text) { "" } else { text };
         RestError {
             code: 40001,
@@ -38,7 +38,7 @@ impl RestError {
 }
 
 /// The columns of a key and of a value.
-pub fn fields(key: &[Column], value: &[Column]) -> Value {
+pub(crate) fn fields(key: &[Column], value: &[Column]) -> Value {
     let key = key
         .iter()
         .map(|column| field(&column.name, &column.ty, Some("KEY")));
@@ -47,7 +47,7 @@ pub fn fields(key: &[Column], value: &[Column]) -> Value {
 }
 
 /// The columns of a stream or table, with those for headers.
-pub fn source_fields(source: &DataSource) -> Value {
+pub(crate) fn source_fields(source: &DataSource) -> Value {
     let mut all = fields(&source.key, &source.value);
     if let Value::Array(all) = &mut all {
         for column in &source.headers {
@@ -70,7 +70,7 @@ fn field(name: &str, ty: &Type, kind: Option<&str>) -> Value {
 }
 
 /// A type in the response of DESCRIBE, for programs.
-pub fn schema(ty: &Type) -> Value {
+pub(crate) fn schema(ty: &Type) -> Value {
     let mut details = json!({ "type": ty.base_name(), "fields": null, "memberSchema": null });
     match ty {
         Type::Struct(fields) => {
@@ -94,7 +94,7 @@ pub fn schema(ty: &Type) -> Value {
 }
 
 /// A row as a JSON array.
-pub fn row_json(row: &Row, columns: &[Column]) -> Vec<u8> {
+pub(crate) fn row_json(row: &Row, columns: &[Column]) -> Vec<u8> {
     let mut out = vec![b'['];
     for (at, (value, column)) in row.iter().zip(columns).enumerate() {
         if at > 0 {
@@ -107,7 +107,7 @@ pub fn row_json(row: &Row, columns: &[Column]) -> Vec<u8> {
 }
 
 /// A row as a message of `/query` and of websockets.
-pub fn row_message(columns: &[u8], is_tombstone: bool) -> Vec<u8> {
+pub(crate) fn row_message(columns: &[u8], is_tombstone: bool) -> Vec<u8> {
     let mark: &[u8] = if is_tombstone {
         br#","tombstone":true"#
     } else {
@@ -117,7 +117,7 @@ pub fn row_message(columns: &[u8], is_tombstone: bool) -> Vec<u8> {
 }
 
 /// A response to a statement.
-pub fn entity(kind: &str, text: &str, rest: Value) -> Value {
+pub(crate) fn entity(kind: &str, text: &str, rest: Value) -> Value {
     let mut all = json!({ "@type": kind, "statementText": format!("{text};"), "warnings": [] });
     if let (Value::Object(all), Value::Object(rest)) = (&mut all, rest) {
         all.extend(rest);
@@ -126,7 +126,7 @@ pub fn entity(kind: &str, text: &str, rest: Value) -> Value {
 }
 
 /// `stream/NAME/create`.
-pub fn command_id(statement: &Statement) -> String {
+pub(crate) fn command_id(statement: &Statement) -> String {
     let kind = |kind: &SourceKind| kind.name();
     match statement {
         Statement::Create(create) => format!("{}/{}/create", kind(&create.kind), create.name),

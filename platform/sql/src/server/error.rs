@@ -6,7 +6,7 @@ use super::record_limits::RefusedRecord;
 
 /// Why an operation failed.
 #[derive(Debug)]
-pub enum ServerError {
+pub(crate) enum ServerError {
     Client(klamm_client::Error),
     /// A service that the query needs is unavailable for now.
     Unavailable(String),

@@ -14,14 +14,14 @@ use super::watermark::is_ahead_of_clock;
 use crate::catalog::DataSource;
 use crate::engine::{RecordError, RecordErrorKind, TaskResult, Topology, is_far_future};
 
-pub struct EventTimeOrder {
+pub(crate) struct EventTimeOrder {
     topology: Arc<Topology>,
     /// Whether the query has windows or joins.
     compares_times: bool,
 }
 
 impl EventTimeOrder {
-    pub fn new(topology: &Arc<Topology>) -> EventTimeOrder {
+    pub(crate) fn new(topology: &Arc<Topology>) -> EventTimeOrder {
         EventTimeOrder {
             topology: Arc::clone(topology),
             compares_times: topology.traits(None).compares_times(),
@@ -29,7 +29,7 @@ impl EventTimeOrder {
     }
 
     /// Returns an error for a row from the far future, if the query compares times.
-    pub fn check_time(&self, time_ms: Option<i64>, now_ms: i64) -> Option<RecordError> {
+    pub(crate) fn check_time(&self, time_ms: Option<i64>, now_ms: i64) -> Option<RecordError> {
         let time_ms = time_ms.filter(|time_ms| self.compares_times && is_far_future(*time_ms, now_ms))?;
         let message = format!("The time of a row is more than a day in the future. timestamp=[{time_ms}]");
         Some(RecordErrorKind::FutureTimestamp.with(message))
@@ -39,7 +39,7 @@ impl EventTimeOrder {
     ///
     /// # Errors
     /// If the schema registry is unavailable.
-    pub async fn push(
+    pub(crate) async fn push(
         &self,
         record: ConsumedRecord,
         partition_group: &mut PartitionGroup,
@@ -81,7 +81,7 @@ impl EventTimeOrder {
 }
 
 /// The event time of a partition's last record.
-pub struct RecordTime {
+pub(crate) struct RecordTime {
     /// `None` if the row is unreadable.
     pub time_ms: Option<i64>,
     /// Whether the later records of its partition would have to wait behind it.
@@ -92,7 +92,7 @@ pub struct RecordTime {
 
 impl RecordTime {
     /// Sets the time by which the record is merged. The rest of its partition does not wait behind a doubtful time.
-    pub fn apply(self, partition_group: &mut PartitionGroup, at: usize, now_ms: i64) {
+    pub(crate) fn apply(self, partition_group: &mut PartitionGroup, at: usize, now_ms: i64) {
         let time_ms = self.time_ms.unwrap_or(NO_TIME_MS);
         let is_missing = self.lacks_column || self.time_ms.is_none();
         if self.keeps_order && (is_missing || is_ahead_of_clock(time_ms, now_ms)) {

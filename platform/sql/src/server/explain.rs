@@ -57,7 +57,7 @@ fn describe_persistent(query: &PersistentQuery, text: &str) -> Value {
 impl Server {
     /// # Errors
     /// The errors that the statement would have. EXPLAIN never executes it.
-    pub async fn explain(
+    pub(crate) async fn explain(
         &self,
         what: &ExplainTarget,
         text: &str,
@@ -130,7 +130,7 @@ impl Server {
     }
 
     /// Describes a persistent query, including the tasks that this node runs.
-    pub fn explain_running(&self, query: &PersistentQuery) -> Value {
+    pub(crate) fn explain_running(&self, query: &PersistentQuery) -> Value {
         let (state, health) = self.health(query);
         let errors = health
             .failure

@@ -124,7 +124,7 @@ impl HttpBody for Acknowledgements {
 ///
 /// # Errors
 /// If that line names no target.
-pub async fn start(server: Arc<Server>, body: Body, is_array: bool) -> Result<Body, RestError> {
+pub(crate) async fn start(server: Arc<Server>, body: Body, is_array: bool) -> Result<Body, RestError> {
     // A client that knows the length of its request may read nothing until it has sent all.
     let length = body
         .size_hint()

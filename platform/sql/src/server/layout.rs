@@ -24,7 +24,7 @@ use crate::metastore::PersistentQuery;
 
 /// The topics that a topology reads and writes.
 #[derive(Clone, Debug)]
-pub struct TopicLayout {
+pub(crate) struct TopicLayout {
     pub parts: Vec<Subtopology>,
     /// The repartition topics, each with its number of partitions.
     pub through: Vec<(Str, i32)>,
@@ -37,7 +37,7 @@ pub struct TopicLayout {
 
 /// The topics of a sub-topology. All have the same number of partitions, and there is one task for each partition.
 #[derive(Clone, Debug, Default)]
-pub struct Subtopology {
+pub(crate) struct Subtopology {
     pub partitions: i32,
     /// The exception: the partitions that were added to the only topic of a single task. That task has the state of
     /// all keys, so it reads these too.
@@ -50,7 +50,7 @@ pub struct Subtopology {
 }
 
 #[derive(Clone, Debug)]
-pub struct Changelog {
+pub(crate) struct Changelog {
     pub name: Str,
     /// Distinguishes the topic from an earlier one with the same name.
     pub id: String,
@@ -60,7 +60,7 @@ pub struct Changelog {
 ///
 /// # Errors
 /// Fails if two joined topics have different numbers of partitions.
-pub async fn partition_counts(admin: &Admin, topology: &Topology) -> Result<Vec<i32>, ServerError> {
+pub(crate) async fn partition_counts(admin: &Admin, topology: &Topology) -> Result<Vec<i32>, ServerError> {
     let mut counts: Vec<Option<(String, i32)>> = vec![None; topology.parts];
     for input in &topology.inputs {
         let InputOrigin::Source(source) = &input.from else {
@@ -95,7 +95,7 @@ pub async fn partition_counts(admin: &Admin, topology: &Topology) -> Result<Vec<
 }
 
 /// Returns the ids of the topics that a topology's sources have, by name.
-pub async fn source_topic_ids(
+pub(crate) async fn source_topic_ids(
     admin: &Admin,
     topology: &Topology,
 ) -> Result<BTreeMap<String, String>, ServerError> {
@@ -121,7 +121,7 @@ const REPARTITION_CONFIGS: [(&str, &str); 4] = [
 ];
 
 /// Returns a topic with settings that allow any timestamp, which rows may have.
-pub fn with_any_timestamps(mut topic: NewTopic) -> NewTopic {
+pub(crate) fn with_any_timestamps(mut topic: NewTopic) -> NewTopic {
     let limits = [TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX];
     topic
         .configs
@@ -131,13 +131,13 @@ pub fn with_any_timestamps(mut topic: NewTopic) -> NewTopic {
 
 /// Whether the brokers have rejected a new topic's settings. Those before Kafka 3.6 do not know the limits of
 /// timestamps, and a hosted Kafka may forbid some values.
-pub fn are_settings_rejected(created: &Result<(), ServerError>) -> bool {
+pub(crate) fn are_settings_rejected(created: &Result<(), ServerError>) -> bool {
     let codes = [ErrorCode::INVALID_CONFIG, ErrorCode::POLICY_VIOLATION].map(Some);
     matches!(created, Err(ServerError::Client(error)) if codes.contains(&error.code()))
 }
 
 /// Creates an internal topic, unless it exists. Returns its name.
-pub async fn create_internal(
+pub(crate) async fn create_internal(
     admin: &Admin,
     name: String,
     partitions: i32,
@@ -165,7 +165,7 @@ pub async fn create_internal(
 }
 
 /// Creates a topic of this server, unless it exists: with three replicas, or one per broker if there are fewer.
-pub async fn create_replicated(admin: &Admin, topic: NewTopic) -> Result<(), ServerError> {
+pub(crate) async fn create_replicated(admin: &Admin, topic: NewTopic) -> Result<(), ServerError> {
     let name = topic.name.clone();
     let topic = NewTopic {
         replication_factor: None,
@@ -176,7 +176,7 @@ pub async fn create_replicated(admin: &Admin, topic: NewTopic) -> Result<(), Ser
 }
 
 /// Creates a topic, unless it exists.
-pub async fn create(admin: &Admin, topic: NewTopic) -> Result<(), ServerError> {
+pub(crate) async fn create(admin: &Admin, topic: NewTopic) -> Result<(), ServerError> {
     let name = topic.name.clone();
     for (_, created) in admin.create_topics(&[topic], false).await? {
         match created {
@@ -189,7 +189,7 @@ pub async fn create(admin: &Admin, topic: NewTopic) -> Result<(), ServerError> {
 }
 
 /// The number of partitions and the id of a topic that exists, though not every broker may know it yet.
-pub async fn describe_topic(admin: &Admin, topic: &Str) -> Result<(i32, String), ServerError> {
+pub(crate) async fn describe_topic(admin: &Admin, topic: &Str) -> Result<(i32, String), ServerError> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
         match admin.topic(topic).await {
@@ -276,7 +276,7 @@ async fn began_with_one_task(
 
 impl Subtopology {
     /// The partitions that a task reads.
-    pub fn inputs_of(&self, task: i32) -> impl Iterator<Item = TopicPartition> {
+    pub(crate) fn inputs_of(&self, task: i32) -> impl Iterator<Item = TopicPartition> {
         let of_partition = move |partition| {
             self.topics
                 .iter()
@@ -286,12 +286,12 @@ impl Subtopology {
     }
 
     /// The entry of `topics` for an index into [`Subtopology::inputs_of`].
-    pub fn topic_of(&self, input: usize) -> &(Str, Vec<usize>) {
+    pub(crate) fn topic_of(&self, input: usize) -> &(Str, Vec<usize>) {
         &self.topics[input % self.topics.len()]
     }
 
     /// The task that reads a partition.
-    pub fn task_of(&self, partition: i32) -> i32 {
+    pub(crate) fn task_of(&self, partition: i32) -> i32 {
         if self.added_partitions > 0 { 0 } else { partition }
     }
 
@@ -313,7 +313,7 @@ impl Subtopology {
 
 impl TopicLayout {
     /// Finds the topics of a query, and creates internal ones.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         cluster: &Cluster,
         topology: &Topology,
         query: &PersistentQuery,
@@ -380,19 +380,19 @@ impl TopicLayout {
     }
 
     /// Returns the number of partitions of each sub-topology.
-    pub fn partitions(&self) -> Vec<i32> {
+    pub(crate) fn partitions(&self) -> Vec<i32> {
         self.parts.iter().map(|part| part.partitions).collect()
     }
 
     /// Returns the index of the sub-topology that reads a topic.
-    pub fn part_of(&self, topic: &Str) -> Option<usize> {
+    pub(crate) fn part_of(&self, topic: &Str) -> Option<usize> {
         self.parts
             .iter()
             .position(|part| part.topics.iter().any(|(name, _)| name == topic))
     }
 
     /// Whether a topic is one of the query's repartition topics.
-    pub fn is_repartition(&self, topic: &Str) -> bool {
+    pub(crate) fn is_repartition(&self, topic: &Str) -> bool {
         self.through.iter().any(|(name, _)| name == topic)
     }
 
@@ -400,7 +400,7 @@ impl TopicLayout {
     ///
     /// # Errors
     /// Fails if a topic has gained partitions.
-    pub async fn check_unchanged(&self, admin: &Admin) -> Result<(), ServerError> {
+    pub(crate) async fn check_unchanged(&self, admin: &Admin) -> Result<(), ServerError> {
         for part in &self.parts {
             for (topic, _) in &part.topics {
                 if describe_topic(admin, topic).await?.0 != part.partitions + part.added_partitions {
@@ -418,7 +418,7 @@ impl TopicLayout {
     ///
     /// # Errors
     /// Fails if such a topic has gained partitions.
-    pub async fn check_keyed_sources(
+    pub(crate) async fn check_keyed_sources(
         &self,
         admin: &Admin,
         is_read: impl Fn(&Str) -> bool,
@@ -434,7 +434,7 @@ impl TopicLayout {
     }
 
     /// Fixes the offsets at which a query starts or continues, so that they outlast its group.
-    pub async fn set_start(
+    pub(crate) async fn set_start(
         &self,
         cluster: &Cluster,
         topology: &Topology,

@@ -58,7 +58,7 @@ const EXPIRED_MIN: i64 = 100_000;
 
 /// One page of a scan: the rows as `engine` reads them, the spans that remain, and the counts of records that could not
 /// be read.
-pub type Page = (Vec<Row>, VecDeque<KeySpan>, ErrorCounts);
+pub(crate) type Page = (Vec<Row>, VecDeque<KeySpan>, ErrorCounts);
 
 struct PageRequest {
     spans: VecDeque<KeySpan>,
@@ -76,7 +76,7 @@ struct TableHandle {
 /// The materialized tables, keyed by table name and by the user whose rights and quotas apply. Each query has only one
 /// request in flight, which bounds the channels.
 #[derive(Default)]
-pub struct MaterializedTables(Mutex<BTreeMap<TableKey, TableHandle>>);
+pub(crate) struct MaterializedTables(Mutex<BTreeMap<TableKey, TableHandle>>);
 
 type TableKey = (String, Option<String>);
 
@@ -86,7 +86,7 @@ impl MaterializedTables {
     }
 
     /// Stops materializing the tables that were dropped or changed.
-    pub fn retain(&self, catalog: &Catalog) {
+    pub(crate) fn retain(&self, catalog: &Catalog) {
         self.all().retain(|(name, _), handle| {
             catalog
                 .get(name)
@@ -95,7 +95,7 @@ impl MaterializedTables {
     }
 
     /// Reads the first page of rows in these spans.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         services: &QueryServices,
         source: &DataSource,

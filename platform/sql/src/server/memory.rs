@@ -14,10 +14,10 @@ const QUERY_BYTES: usize = 256 << 10;
 
 /// One query's part of the pool, released on drop.
 #[derive(Debug)]
-pub struct MemoryReservation(MemoryPermit);
+pub(crate) struct MemoryReservation(MemoryPermit);
 
 impl MemoryReservation {
-    pub fn new() -> MemoryReservation {
+    pub(crate) fn new() -> MemoryReservation {
         MemoryReservation(SQL_QUERIES.permit())
     }
 
@@ -25,7 +25,7 @@ impl MemoryReservation {
     ///
     /// # Errors
     /// If there is none.
-    pub fn for_task() -> Result<MemoryReservation, String> {
+    pub(crate) fn for_task() -> Result<MemoryReservation, String> {
         let permit = SQL_TASKS.admit(QUERY_BYTES);
         permit.map(MemoryReservation).map_err(|error| error.to_string())
     }
@@ -34,14 +34,14 @@ impl MemoryReservation {
     ///
     /// # Errors
     /// If it has grown, and the pool has no room for that.
-    pub fn hold(&mut self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), String> {
         let held = self.0.try_resize(bytes / STEP_BYTES * STEP_BYTES);
         held.map_err(|error| format!("{error}. Group by fewer keys, or keep windows for a shorter time"))
     }
 }
 
 /// For [`Task::with_memory_check`](crate::engine::Task::with_memory_check).
-pub fn check_memory(result_bytes: usize) -> Result<(), String> {
+pub(crate) fn check_memory(result_bytes: usize) -> Result<(), String> {
     // Large results stop early, as the next steps copy them.
     let refused = match result_bytes / 2 > memory::record_bytes_max() {
         true => MemoryPressure::High,
@@ -51,11 +51,11 @@ pub fn check_memory(result_bytes: usize) -> Result<(), String> {
 }
 
 /// A record cache of the requested size, or a smaller one in a small pool.
-pub fn record_cache(bytes: usize) -> RecordCache {
+pub(crate) fn record_cache(bytes: usize) -> RecordCache {
     RecordCache::new(bytes.min(SQL_QUERIES.capacity() / 16))
 }
 
 /// The memory for the rows that wait for one query's client: 1 MiB, or less in a small pool.
-pub fn unsent_rows_bytes() -> usize {
+pub(crate) fn unsent_rows_bytes() -> usize {
     SQL_QUERIES.capacity() / 256
 }

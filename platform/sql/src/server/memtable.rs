@@ -18,10 +18,10 @@ use hashbrown::HashTable;
 use lsm_tree::Slice;
 
 /// The longest key, in bytes.
-pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
+pub(crate) const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
 /// The longest value, in bytes.
-pub const VALUE_BYTES_MAX: usize = 1 << 30;
+pub(crate) const VALUE_BYTES_MAX: usize = 1 << 30;
 
 const HEADER_BYTES: usize = 11;
 
@@ -35,7 +35,7 @@ const IS_CHANGED: u8 = 2;
 const ORDER_BYTES: usize = 40;
 
 /// A key, and its value unless it is deleted.
-pub type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(crate) type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The position of an entry, and 24 bits of its key's hash. With those, the table grows without reading the entries.
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ impl HashSlot {
 }
 
 #[derive(Default)]
-pub struct Memtable {
+pub(crate) struct Memtable {
     bytes: Vec<u8>,
     garbage_bytes: usize,
     slots: HashTable<HashSlot>,
@@ -83,23 +83,23 @@ pub struct Memtable {
 }
 
 impl Memtable {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
     /// Whether the open transaction has written anything.
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// The approximate memory that it takes, in bytes.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let positions = self.slots.capacity() + self.changed.len();
         self.bytes.len() + positions * (size_of::<usize>() + 1) + self.order_bytes
     }
 
     /// `None` if the key has no entry, `Some(None)` if it is deleted.
-    pub fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let is_it = |slot: &HashSlot| entry(&self.bytes, slot.position()).0 == key;
         let slot = self.slots.find(self.slot_of(key).table_hash(), is_it)?;
         Some(entry(&self.bytes, slot.position()).1)
@@ -113,7 +113,7 @@ impl Memtable {
     }
 
     /// Writes an entry. Key and value must not be longer than [`KEY_BYTES_MAX`] and [`VALUE_BYTES_MAX`].
-    pub fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_changed: bool) {
+    pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_changed: bool) {
         let (hashed, length) = (self.slot_of(key), value.map_or(0, <[u8]>::len));
         let bytes = &mut self.bytes;
         let is_it = |slot: &HashSlot| entry(bytes, slot.position()).0 == key;
@@ -150,7 +150,7 @@ impl Memtable {
 
     /// Removes a key without leaving a tombstone. If the open transaction has written the key,
     /// [`Memtable::take_changes`] still returns that write.
-    pub fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn forget(&mut self, key: &[u8]) {
         let hash = self.slot_of(key).table_hash();
         let is_it = |slot: &HashSlot| entry(&self.bytes, slot.position()).0 == key;
         if let Ok(found) = self.slots.find_entry(hash, is_it) {
@@ -162,7 +162,7 @@ impl Memtable {
     }
 
     /// Frees the garbage if that is more than half of the buffer. Does nothing within a transaction.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.has_changes() || self.garbage_bytes <= self.bytes.len() / 2 {
             return;
         }
@@ -175,7 +175,7 @@ impl Memtable {
     }
 
     /// The entries that were written since the last call. Of several with the same key, the last one counts.
-    pub fn take_changes(&mut self) -> impl Iterator<Item = Entry<'_>> + Send {
+    pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = Entry<'_>> + Send {
         let mut changed = std::mem::take(&mut self.changed);
         changed.retain(|position| self.bytes[*position] & IS_CHANGED != 0);
         changed
@@ -186,7 +186,11 @@ impl Memtable {
     }
 
     /// The entries from a key (inclusive) to a later one (exclusive), in order.
-    pub fn range<'a>(&'a mut self, from: &[u8], to: &[u8]) -> impl Iterator<Item = Entry<'a>> + use<'a> {
+    pub(crate) fn range<'a>(
+        &'a mut self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = Entry<'a>> + use<'a> {
         let slots = from.first().copied().unwrap_or(0)..=u8::MAX;
         let slots = slots.take_while(|slot| [*slot][..] < *to);
         let added = Vec::from_iter(slots.filter(|slot| self.ordered_slots.insert(*slot)));
@@ -206,7 +210,7 @@ impl Memtable {
     }
 
     /// All entries, in order.
-    pub fn sorted(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn sorted(&self) -> impl Iterator<Item = Entry<'_>> {
         let mut positions: Vec<usize> = self.slots.iter().map(|slot| slot.position()).collect();
         positions.sort_unstable_by_key(|position| entry(&self.bytes, *position).0);
         positions.into_iter().map(|position| entry(&self.bytes, position))

@@ -111,17 +111,8 @@ fn query_health(query: &str) -> QueryHealth {
 
 /// Creates the SQL server for a cluster. Existing queries resume as soon as the cluster is reachable. They keep their
 /// state in `state_dir`, which is created for the first query.
-pub fn part(options: Options, state_dir: PathBuf) -> PlatformService {
-    part_for(None, options, state_dir)
-}
-
-/// Like [`part`], for a process that also runs a broker. The statements and queries of a user of these brokers run with
-/// that user's rights.
-pub fn part_for(
-    brokers: Option<Arc<dyn BrokerAuth>>,
-    options: Options,
-    state_dir: PathBuf,
-) -> PlatformService {
+/// With `brokers`, the statements and queries of their users run with those users' rights.
+pub fn part(brokers: Option<Arc<dyn BrokerAuth>>, options: Options, state_dir: PathBuf) -> PlatformService {
     let server = Arc::new(Server::new(brokers, options, state_dir));
     let mut servers = lock(&SERVERS);
     servers.retain(|server| server.strong_count() > 0);

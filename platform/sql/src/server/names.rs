@@ -5,21 +5,21 @@ use klamm_protocol::Str;
 /// The default prefix of ksqlDB's internal topics.
 const SERVICE: &str = "_confluent-ksql-default_";
 
-pub fn internal_prefix(query: &str) -> String {
+pub(crate) fn internal_prefix(query: &str) -> String {
     format!("{SERVICE}query_{query}-")
 }
 
-pub fn repartition_topic(query: &str, suffix: &str) -> Str {
+pub(crate) fn repartition_topic(query: &str, suffix: &str) -> Str {
     (internal_prefix(query) + suffix).into()
 }
 
-pub fn offsets_topic(query: &str) -> Str {
+pub(crate) fn offsets_topic(query: &str) -> Str {
     (internal_prefix(query) + "offsets").into()
 }
 
 /// Returns the query among `ids` that owns this internal topic. A prefix match is not enough, because the topics of
 /// query `A-B` also begin with the prefix of query `A`.
-pub fn owner_of<'a>(topic: &str, ids: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+pub(crate) fn owner_of<'a>(topic: &str, ids: impl Iterator<Item = &'a String>) -> Option<&'a String> {
     if !topic.starts_with(SERVICE) {
         return None;
     }
@@ -27,7 +27,7 @@ pub fn owner_of<'a>(topic: &str, ids: impl Iterator<Item = &'a String>) -> Optio
         .max_by_key(|id| id.len())
 }
 
-pub fn group_id(query: &str) -> Str {
+pub(crate) fn group_id(query: &str) -> Str {
     format!("{SERVICE}query_{query}").into()
 }
 

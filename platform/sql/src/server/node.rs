@@ -33,14 +33,14 @@ use crate::metastore::{Metastore, PersistentQuery, StatementEffects};
 const PLANNERS_MAX: usize = 4;
 
 /// How many transient queries may run at once.
-pub const TRANSIENT_QUERIES_MAX: usize = 100;
+pub(crate) const TRANSIENT_QUERIES_MAX: usize = 100;
 
 /// How many more may run for users who have none, so that one user cannot keep the others out.
-pub const RESERVED_QUERIES: usize = 20;
+pub(crate) const RESERVED_QUERIES: usize = 20;
 
 /// State shared by all requests. The request of a user gets a copy with connections of its own
 /// ([`Server::for_account`]).
-pub struct Server {
+pub(crate) struct Server {
     /// In a per-user copy, the server that it was made from.
     original: Option<Arc<Server>>,
     pub brokers: Option<Arc<dyn BrokerAuth>>,
@@ -64,7 +64,7 @@ pub struct Server {
 /// Threads that serve the broker's clients wait for this lock, so never plan or process records while holding
 /// it.
 #[derive(Default)]
-pub struct SharedState {
+pub(crate) struct SharedState {
     /// Replaced as a whole after each change.
     pub metastore: Arc<Metastore>,
     /// Always replaced together with `metastore`.
@@ -81,7 +81,7 @@ pub struct SharedState {
 }
 
 /// A command that was applied.
-pub struct CommandResult {
+pub(crate) struct CommandResult {
     pub id: String,
     /// The stored form of the user who sent the command.
     pub owner: Option<String>,
@@ -89,7 +89,7 @@ pub struct CommandResult {
 }
 
 impl Server {
-    pub fn new(brokers: Option<Arc<dyn BrokerAuth>>, options: Options, state_dir: PathBuf) -> Server {
+    pub(crate) fn new(brokers: Option<Arc<dyn BrokerAuth>>, options: Options, state_dir: PathBuf) -> Server {
         let services = QueryServices {
             registry: RegistryHandle::new(options.clone()),
             state: Arc::new(StateDir::new(state_dir)),
@@ -117,7 +117,7 @@ impl Server {
     }
 
     /// Returns a copy of the server whose connections, schemas and view of the metastore have a user's rights.
-    pub fn for_account(self: &Arc<Self>, account: Account) -> Server {
+    pub(crate) fn for_account(self: &Arc<Self>, account: Account) -> Server {
         let services = self.services.for_account(account);
         Server {
             original: Some(Arc::clone(self)),
@@ -136,11 +136,11 @@ impl Server {
     }
 
     /// Returns the server with its own rights instead of a user's, for access to its internal topics.
-    pub fn as_server_user(&self) -> &Server {
+    pub(crate) fn as_server_user(&self) -> &Server {
         self.original.as_deref().unwrap_or(self)
     }
 
-    pub async fn cluster(&self) -> Result<Cluster, ServerError> {
+    pub(crate) async fn cluster(&self) -> Result<Cluster, ServerError> {
         let connected = self
             .cluster
             .get_or_try_init(|| Cluster::connect(self.services.options.clone()));
@@ -148,13 +148,13 @@ impl Server {
     }
 
     /// Writes a row for a client.
-    pub async fn insert(&self, source: &DataSource, written: OutputRecord) -> Result<(), ServerError> {
+    pub(crate) async fn insert(&self, source: &DataSource, written: OutputRecord) -> Result<(), ServerError> {
         self.begin_insert(source, written).await?.written().await?;
         Ok(())
     }
 
     /// Sends a row for a client, without waiting for the acknowledgement.
-    pub async fn begin_insert(
+    pub(crate) async fn begin_insert(
         &self,
         source: &DataSource,
         mut written: OutputRecord,
@@ -175,7 +175,7 @@ impl Server {
     }
 
     /// Writes a record; returns its offset.
-    pub async fn write(&self, record: ProducerRecord) -> Result<i64, ServerError> {
+    pub(crate) async fn write(&self, record: ProducerRecord) -> Result<i64, ServerError> {
         Ok(self.send(record).await?.written().await?.offset)
     }
 
@@ -195,12 +195,12 @@ impl Server {
         Ok(producer.send(record).await?)
     }
 
-    pub fn shared(&self) -> MutexGuard<'_, SharedState> {
+    pub(crate) fn shared(&self) -> MutexGuard<'_, SharedState> {
         lock(&self.shared)
     }
 
     /// Returns a snapshot of the metastore, limited to what the user may see. The snapshot holds no lock.
-    pub fn metastore(&self) -> Arc<Metastore> {
+    pub(crate) fn metastore(&self) -> Arc<Metastore> {
         let (metastore, owners) = self.full_metastore();
         match &self.services.account {
             Some(account) => Arc::new(authorization::visible_metastore(account, &metastore, &owners)),
@@ -208,19 +208,19 @@ impl Server {
         }
     }
 
-    pub fn full_metastore(&self) -> (Arc<Metastore>, Arc<Owners>) {
+    pub(crate) fn full_metastore(&self) -> (Arc<Metastore>, Arc<Owners>) {
         let shared = self.shared();
         (Arc::clone(&shared.metastore), Arc::clone(&shared.owners))
     }
 
     /// Checks that the user may perform an operation on a topic.
-    pub fn require(&self, operation: Operation, topic: &str) -> Result<(), String> {
+    pub(crate) fn require(&self, operation: Operation, topic: &str) -> Result<(), String> {
         let mut account = self.services.account.iter();
         account.try_for_each(|account| authorization::require(account, operation, topic))
     }
 
     /// Returns ksqlDB's name for the state of a query, and the query's health on this node.
-    pub fn health(&self, query: &PersistentQuery) -> (&'static str, QueryHealth) {
+    pub(crate) fn health(&self, query: &PersistentQuery) -> (&'static str, QueryHealth) {
         let health = self.shared().runners.get(&query.id).map(QueryRunner::health);
         let health = health.unwrap_or_default();
         let state = match (query.paused, &health.failure) {
@@ -235,14 +235,14 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the operating system cannot create a thread.
-    pub async fn run_planner<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, String> {
+    pub(crate) async fn run_planner<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, String> {
         // The semaphore is never closed.
         let _turn = self.planner_permits.acquire().await;
         run_on_large_stack(work)
     }
 
     /// The persistent queries on this node, for metrics and health.
-    pub fn work(&self) -> Vec<WorkStatus> {
+    pub(crate) fn work(&self) -> Vec<WorkStatus> {
         let shared = self.shared();
         let work = shared.metastore.queries.values().map(|query| {
             let runner = shared.runners.get(&query.id).filter(|_| !query.paused);
@@ -258,7 +258,7 @@ impl Server {
     }
 
     /// The accounts of a query's tasks on this node. Those of an ended runner count until the next one has its tasks.
-    pub fn accounts(&self, query: &str) -> AccountsByTask {
+    pub(crate) fn accounts(&self, query: &str) -> AccountsByTask {
         let mut shared = self.shared();
         let health = shared.runners.get(query).map(QueryRunner::health);
         match health.filter(|health| !health.tasks.is_empty() || !health.accounts.is_empty()) {
@@ -271,13 +271,13 @@ impl Server {
     }
 
     /// Cancels all transient queries, because push queries never end by themselves.
-    pub fn end_transient_queries(&self) {
+    pub(crate) fn end_transient_queries(&self) {
         for entry in self.shared().transient.values() {
             entry.ended.store(true, Ordering::Relaxed);
         }
     }
 
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.tables.retain(&Catalog::default());
         let runners = std::mem::take(&mut self.shared().runners);
         for runner in runners.values() {

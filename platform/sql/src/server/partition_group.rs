@@ -18,7 +18,7 @@ use klamm_support::memory::{MemoryPermit, SQL_RECORDS};
 use crate::engine::{Headers, InputRecord};
 
 /// How long an idle transient query waits for records before it checks whether it was cancelled.
-pub const IDLE_POLL_TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const IDLE_POLL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The bytes that a consumer fetches from a broker at once; a larger batch is fetched whole.
 const FETCH_BYTES: i32 = 2 << 20;
@@ -30,10 +30,13 @@ const KEPT_BYTES_MIN: usize = 1 << 20;
 const DOUBTFUL_MAX: usize = 1000;
 
 /// The time by which a record without one is merged, so that it need not wait.
-pub const NO_TIME_MS: i64 = i64::MIN;
+pub(crate) const NO_TIME_MS: i64 = i64::MIN;
 
 /// A consumer of the committed records of some partitions.
-pub fn consumer(cluster: &Cluster, topic_partitions: Vec<(TopicPartition, StartPosition)>) -> Consumer {
+pub(crate) fn consumer(
+    cluster: &Cluster,
+    topic_partitions: Vec<(TopicPartition, StartPosition)>,
+) -> Consumer {
     let options = ConsumerOptions {
         max_wait: IDLE_POLL_TIMEOUT,
         max_bytes: FETCH_BYTES,
@@ -46,7 +49,7 @@ pub fn consumer(cluster: &Cluster, topic_partitions: Vec<(TopicPartition, StartP
     consumer
 }
 
-pub struct TimedRecord {
+pub(crate) struct TimedRecord {
     /// The index of its partition in the group.
     pub input: usize,
     /// The time by which it is merged.
@@ -54,7 +57,7 @@ pub struct TimedRecord {
     pub record: InputRecord,
 }
 
-pub struct PartitionGroup {
+pub(crate) struct PartitionGroup {
     queues: Vec<RecordQueue>,
     /// Shared by all records without headers. `Headers::default()` is shared by all threads, which would contend for
     /// its reference count.
@@ -150,7 +153,7 @@ impl FetchTimes {
 impl PartitionGroup {
     /// Creates a queue for each partition. If timestamps are equal, the record of the earlier partition in this list
     /// comes first.
-    pub fn new(topic_partitions: impl IntoIterator<Item = TopicPartition>) -> PartitionGroup {
+    pub(crate) fn new(topic_partitions: impl IntoIterator<Item = TopicPartition>) -> PartitionGroup {
         let queue = |topic_partition| RecordQueue {
             topic_partition,
             records: VecDeque::new(),
@@ -168,12 +171,12 @@ impl PartitionGroup {
         }
     }
 
-    pub fn topic_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+    pub(crate) fn topic_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
         self.queues.iter().map(|queue| &queue.topic_partition)
     }
 
     /// Adds a fetched record. Returns it with the index of its partition.
-    pub fn push(&mut self, record: ConsumedRecord) -> Option<(usize, &InputRecord)> {
+    pub(crate) fn push(&mut self, record: ConsumedRecord) -> Option<(usize, &InputRecord)> {
         let is_its = |queue: &RecordQueue| {
             queue.topic_partition.1 == record.partition && queue.topic_partition.0 == record.topic
         };
@@ -198,7 +201,7 @@ impl PartitionGroup {
     }
 
     /// Merges a partition's last record by this time, and the doubtful records before it by no later one.
-    pub fn set_event_time(&mut self, at: usize, event_ms: i64) {
+    pub(crate) fn set_event_time(&mut self, at: usize, event_ms: i64) {
         let doubtful = std::mem::take(&mut self.queues[at].doubtful);
         let mut records = self.queues[at].records.iter_mut().rev();
         if let Some((time_ms, _)) = records.next() {
@@ -215,7 +218,7 @@ impl PartitionGroup {
     /// Merges a partition's last record by this time, or by that of the next row if that is earlier. Otherwise that row
     /// would wait behind it until the other partitions are processed. The record waits while the topic has more, so that
     /// its time does not depend on where a Fetch ends.
-    pub fn set_doubtful(&mut self, at: usize, event_ms: i64) {
+    pub(crate) fn set_doubtful(&mut self, at: usize, event_ms: i64) {
         let queue = &mut self.queues[at];
         let mut times_ms = queue.records.iter_mut().rev().map(|(time_ms, _)| time_ms);
         let Some(last_ms) = times_ms.next() else { return };
@@ -230,14 +233,14 @@ impl PartitionGroup {
     }
 
     /// Notes the consumer's known positions. Call it after adding a poll's records.
-    pub fn set_positions(&mut self, position: impl Fn(&TopicPartition) -> Option<i64>) {
+    pub(crate) fn set_positions(&mut self, position: impl Fn(&TopicPartition) -> Option<i64>) {
         for queue in &mut self.queues {
             queue.position = position(&queue.topic_partition).or(queue.position);
         }
     }
 
     /// The offset before which all records of a partition were taken.
-    pub fn next_offset(&self, at: usize) -> Option<i64> {
+    pub(crate) fn next_offset(&self, at: usize) -> Option<i64> {
         let queue = &self.queues[at];
         queue
             .records
@@ -250,7 +253,7 @@ impl PartitionGroup {
     /// they may wait for another partition, whose Fetch must not wait for them in turn.
     ///
     /// A merge needs records of all partitions at once. If the pool has no room for that, the queues are shortened.
-    pub fn count_memory(&mut self, consumer: &mut Consumer) {
+    pub(crate) fn count_memory(&mut self, consumer: &mut Consumer) {
         self.memory.resize(self.bytes());
         consumer.release_memory();
         if self.queues.len() > 1 && self.memory.bytes() > KEPT_BYTES_MIN {
@@ -280,7 +283,7 @@ impl PartitionGroup {
     }
 
     /// Updates the number of unfetched offsets of each partition. Call it after each poll.
-    pub fn set_unfetched(&mut self, unfetched: impl Fn(&TopicPartition) -> Option<i64>) {
+    pub(crate) fn set_unfetched(&mut self, unfetched: impl Fn(&TopicPartition) -> Option<i64>) {
         for queue in &mut self.queues {
             queue.unfetched = unfetched(&queue.topic_partition);
         }
@@ -289,7 +292,7 @@ impl PartitionGroup {
     /// Updates when the last Fetch for each partition was sent. A record then also waits until each empty partition has
     /// been fetched together with it or later. Otherwise a join could miss an earlier row that a slow or lost leader
     /// has not delivered yet.
-    pub fn set_fetch_times(
+    pub(crate) fn set_fetch_times(
         &mut self,
         requested_at: impl Fn(&TopicPartition) -> Option<Instant>,
         now: Instant,
@@ -306,7 +309,7 @@ impl PartitionGroup {
     }
 
     /// The clock when the oldest of the partitions' last Fetches was sent, among those with nothing left to process.
-    pub fn checked_at_ms(&self, consumer: &Consumer) -> Option<i64> {
+    pub(crate) fn checked_at_ms(&self, consumer: &Consumer) -> Option<i64> {
         let empty = self.queues.iter().filter(|queue| queue.records.is_empty());
         let requested_at = empty
             .map(|queue| consumer.requested_at(&queue.topic_partition))
@@ -315,29 +318,29 @@ impl PartitionGroup {
     }
 
     /// Whether it has records, ready or not.
-    pub fn has_records(&self) -> bool {
+    pub(crate) fn has_records(&self) -> bool {
         self.queues.iter().any(|queue| !queue.records.is_empty())
     }
 
     /// Whether the partition with this index has a record to take. Doubtful ones that still wait for the time of
     /// the next row do not count.
-    pub fn has_records_of(&self, at: usize) -> bool {
+    pub(crate) fn has_records_of(&self, at: usize) -> bool {
         self.queues[at].head_ms().is_some()
     }
 
     /// The offset after a partition's last record; `None` if unknown.
-    pub fn end_offset(&self, at: usize) -> Option<i64> {
+    pub(crate) fn end_offset(&self, at: usize) -> Option<i64> {
         let queue = &self.queues[at];
         Some(queue.position? + queue.unfetched?)
     }
 
     /// The next record; `None` if more must be fetched first.
-    pub fn pop(&mut self) -> Option<TimedRecord> {
+    pub(crate) fn pop(&mut self) -> Option<TimedRecord> {
         self.pop_from(self.oldest()?)
     }
 
     /// The next record of one partition, whatever the others have.
-    pub fn pop_from(&mut self, at: usize) -> Option<TimedRecord> {
+    pub(crate) fn pop_from(&mut self, at: usize) -> Option<TimedRecord> {
         let time_ms = self.queues[at].head_ms()?;
         let (_, record) = self.queues[at].records.pop_front()?;
         Some(TimedRecord {
@@ -348,12 +351,12 @@ impl PartitionGroup {
     }
 
     /// Whether [`PartitionGroup::pop`] has a record.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.oldest().is_some()
     }
 
     /// The topic that has to be fetched before the buffered records can go on.
-    pub fn waits_for(&self) -> Option<&Str> {
+    pub(crate) fn waits_for(&self) -> Option<&Str> {
         if !self.has_records() || self.is_ready() {
             return None;
         }
@@ -389,7 +392,7 @@ impl PartitionGroup {
 
     /// Pauses the partitions that have buffered records and resumes the others, which bounds the memory. Call it before
     /// each poll.
-    pub fn hold(&mut self, consumer: &mut Consumer) {
+    pub(crate) fn hold(&mut self, consumer: &mut Consumer) {
         for queue in &mut self.queues {
             consumer.hold(&queue.topic_partition, queue.head_ms().is_some());
             if queue.records.is_empty() {
@@ -404,14 +407,14 @@ impl PartitionGroup {
     }
 
     /// The offset of the first waiting record of each partition that has one.
-    pub fn head_offsets(&self) -> impl Iterator<Item = (&TopicPartition, i64)> {
+    pub(crate) fn head_offsets(&self) -> impl Iterator<Item = (&TopicPartition, i64)> {
         self.queues
             .iter()
             .filter_map(|queue| Some((&queue.topic_partition, queue.records.front()?.1.offset)))
     }
 
     /// How many offsets are not processed yet; `None` if unknown.
-    pub fn lag(&self) -> Option<i64> {
+    pub(crate) fn lag(&self) -> Option<i64> {
         let lag = |queue: &RecordQueue| Some(queue.unfetched? + i64::try_from(queue.records.len()).ok()?);
         self.queues.iter().map(lag).sum()
     }

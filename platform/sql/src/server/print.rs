@@ -7,9 +7,8 @@ use bytes::Bytes;
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, StartPosition};
 use klamm_client::{Admin, Cluster};
-use klamm_formats::frame;
 use klamm_formats::json::raw as json;
-use klamm_formats::time;
+use klamm_formats::{frame, time};
 use klamm_protocol::Str;
 use tokio::sync::mpsc;
 
@@ -259,7 +258,7 @@ impl Server {
     ///
     /// # Errors
     /// If the topic does not exist.
-    pub async fn print(
+    pub(crate) async fn print(
         &self,
         text: &str,
         session: &Session,

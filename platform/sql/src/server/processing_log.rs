@@ -24,7 +24,7 @@ use crate::catalog::{DataSource, PROCESSING_LOG_TOPIC};
 use crate::engine::{InputRecord, RecordError, RecordErrorKind, hint};
 
 /// The name of the stream.
-pub const LOG_STREAM: &str = "KSQL_PROCESSING_LOG";
+pub(crate) const LOG_STREAM: &str = "KSQL_PROCESSING_LOG";
 
 const LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BIGINT, message STRUCT<type INT, \
     deserializationError STRUCT<target VARCHAR, errorMessage VARCHAR, recordB64 VARCHAR, cause ARRAY<VARCHAR>, `topic` VARCHAR>, \
@@ -52,7 +52,7 @@ const DROPPING_FOR: Duration = Duration::from_secs(5 * 60);
 /// Records that were skipped, and values that became NULL.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ErrorCounts {
+pub(crate) struct ErrorCounts {
     faults: u64,
     last_fault: Option<String>,
     faults_by_reason: BTreeMap<&'static str, ReasonCount>,
@@ -70,7 +70,7 @@ struct ReasonCount {
 
 /// The record that caused an error.
 #[derive(Clone, Copy)]
-pub struct ErrorOrigin<'a> {
+pub(crate) struct ErrorOrigin<'a> {
     /// The id of the query that reads it.
     pub query: &'a str,
     pub topic: &'a str,
@@ -81,7 +81,7 @@ pub struct ErrorOrigin<'a> {
 
 impl ErrorCounts {
     /// Counts an error, and writes it to the processing log.
-    pub async fn note(
+    pub(crate) async fn note(
         &mut self,
         record_error: &RecordError,
         origin: ErrorOrigin<'_>,
@@ -121,7 +121,7 @@ impl ErrorCounts {
     }
 
     /// Adds the counts of another worker.
-    pub fn add(&mut self, other: ErrorCounts) {
+    pub(crate) fn add(&mut self, other: ErrorCounts) {
         self.faults += other.faults;
         self.last_fault = self.last_fault.take().or(other.last_fault);
         for (reason, more) in other.faults_by_reason {
@@ -136,7 +136,7 @@ impl ErrorCounts {
     }
 
     /// A sentence about the records whose keys, values or TIMESTAMP columns could not be read, if there are any.
-    pub fn unreadable(&self) -> Option<String> {
+    pub(crate) fn unreadable(&self) -> Option<String> {
         let of = |(reason, part): (RecordErrorKind, &str)| {
             let ReasonCount { count, sample, .. } = self.faults_by_reason.get(reason.name())?;
             Some(format!(
@@ -155,7 +155,7 @@ impl ErrorCounts {
 
     /// The reasons for which rows were dropped lately. Misplaced keys never leave the list, because a join
     /// keeps missing a table's misplaced rows without a further error.
-    pub fn drop_reasons(&self, now: Instant) -> Vec<&'static str> {
+    pub(crate) fn drop_reasons(&self, now: Instant) -> Vec<&'static str> {
         let current = self.faults_by_reason.iter().filter(|(reason, counted)| {
             **reason == RecordErrorKind::MisplacedKey.name()
                 || counted
@@ -165,7 +165,7 @@ impl ErrorCounts {
         current.map(|(reason, _)| *reason).collect()
     }
 
-    pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.faults_by_reason
             .iter()
             .map(|(reason, counted)| (*reason, counted.count))
@@ -191,14 +191,14 @@ fn entry(reason: RecordErrorKind, message: &str, origin: ErrorOrigin<'_>) -> Val
 }
 
 /// The statement that creates the stream.
-pub fn log_statement() -> String {
+pub(crate) fn log_statement() -> String {
     format!(
         "CREATE STREAM IF NOT EXISTS {LOG_STREAM} ({LOG_COLUMNS}) WITH (KAFKA_TOPIC='{PROCESSING_LOG_TOPIC}', VALUE_FORMAT='JSON');"
     )
 }
 
 /// Creates the log's topic, unless it exists.
-pub async fn create_log_topic(cluster: &Cluster) -> Result<(), ServerError> {
+pub(crate) async fn create_log_topic(cluster: &Cluster) -> Result<(), ServerError> {
     let topic = NewTopic {
         name: Str::from_static(PROCESSING_LOG_TOPIC),
         partitions: Some(1),
@@ -212,7 +212,7 @@ pub async fn create_log_topic(cluster: &Cluster) -> Result<(), ServerError> {
 
 /// A handle for writing to the processing log. Its producer connects when the first entry arrives.
 #[derive(Clone)]
-pub struct ProcessingLog {
+pub(crate) struct ProcessingLog {
     entries: mpsc::Sender<String>,
     /// Set when a query times out on the full queue, and cleared when the queue is drained. While it is set, no query
     /// waits.
@@ -221,7 +221,7 @@ pub struct ProcessingLog {
 
 impl ProcessingLog {
     /// Must be called inside the runtime that lasts as long as the server.
-    pub fn start(options: Options) -> ProcessingLog {
+    pub(crate) fn start(options: Options) -> ProcessingLog {
         let (entries, waiting) = mpsc::channel(WAITING_MAX);
         tokio::spawn(write_all(options, waiting));
         ProcessingLog {

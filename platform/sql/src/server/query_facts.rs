@@ -17,7 +17,7 @@ impl Server {
     ///
     /// # Errors
     /// Fails if joined topics have different numbers of partitions.
-    pub async fn plan_facts(
+    pub(crate) async fn plan_facts(
         &self,
         query: &PersistentQuery,
         topology: &Topology,
@@ -61,7 +61,7 @@ impl Server {
 }
 
 /// Returns the partition count of a topic if it has no records, whose partitioner would be unknown.
-pub async fn partitions_if_empty(admin: &Admin, topic: &Str) -> Result<Option<i32>, ServerError> {
+pub(crate) async fn partitions_if_empty(admin: &Admin, topic: &Str) -> Result<Option<i32>, ServerError> {
     let (count, _) = layout::describe_topic(admin, topic).await?;
     let all = |spec| {
         (0..count)

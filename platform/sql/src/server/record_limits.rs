@@ -8,17 +8,17 @@ use bytes::Bytes;
 use klamm_protocol::Str;
 use klamm_protocol::record::{BatchBuilder, BatchHeader};
 
-pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-pub const SEGMENT_BYTES: &str = "segment.bytes";
-pub const CLEANUP_POLICY: &str = "cleanup.policy";
-pub const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
-pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
+pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const SEGMENT_BYTES: &str = "segment.bytes";
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
+pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+pub(crate) const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
+pub(crate) const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
 const KEY_VALIDATION: &str = "confluent.key.schema.validation";
 const VALUE_VALIDATION: &str = "confluent.value.schema.validation";
 
 /// The settings that [`RecordLimits::new`] reads.
-pub const SETTINGS: [&str; 8] = [
+pub(crate) const SETTINGS: [&str; 8] = [
     MAX_MESSAGE_BYTES,
     SEGMENT_BYTES,
     CLEANUP_POLICY,
@@ -30,17 +30,17 @@ pub const SETTINGS: [&str; 8] = [
 ];
 
 /// The value of a timestamp's limit that allows any time.
-pub const UNLIMITED_MS: &str = "9223372036854775807";
+pub(crate) const UNLIMITED_MS: &str = "9223372036854775807";
 
 /// The upper bound of a record, whatever a topic allows. No row is larger.
-pub const BYTES_MAX: usize = 64 << 20;
+pub(crate) const BYTES_MAX: usize = 64 << 20;
 
 /// The least `max.message.bytes` of internal topics. Their records can be several times as large as a source's: they
 /// repeat the key, and may have a row's previous version too.
-pub const INTERNAL_BYTES_MIN: usize = 8 << 20;
+pub(crate) const INTERNAL_BYTES_MIN: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug)]
-pub struct RecordLimits {
+pub(crate) struct RecordLimits {
     /// The largest batch.
     pub bytes_max: usize,
     /// The setting that `bytes_max` comes from.
@@ -54,7 +54,7 @@ pub struct RecordLimits {
 
 /// A record that a query is about to write.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordRef<'a> {
+pub(crate) struct RecordRef<'a> {
     pub topic: &'a Str,
     /// `None` for any.
     pub partition: Option<i32>,
@@ -67,7 +67,7 @@ pub struct RecordRef<'a> {
 
 /// The properties of a record that decide whether a topic accepts it.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordShape {
+pub(crate) struct RecordShape {
     /// The size of a batch that has only this record.
     pub bytes: usize,
     /// `None` for the present time.
@@ -79,7 +79,7 @@ pub struct RecordShape {
 
 /// A record that a topic does not accept.
 #[derive(Clone, Debug)]
-pub struct RefusedRecord {
+pub(crate) struct RefusedRecord {
     pub topic: Str,
     pub shape: RecordShape,
     /// The topic's setting that is in the way.
@@ -89,7 +89,7 @@ pub struct RefusedRecord {
 }
 
 impl RecordShape {
-    pub fn of(record: &RecordRef<'_>) -> RecordShape {
+    pub(crate) fn of(record: &RecordRef<'_>) -> RecordShape {
         let lacks_schema = |bytes: Option<&[u8]>, header: &str| {
             let mut headers = record.headers.iter();
             bytes.is_some_and(|bytes| !matches!(bytes, [0 | 1, _, _, _, _, ..]))
@@ -113,7 +113,7 @@ impl RecordShape {
 impl RecordLimits {
     /// A setting without a value limits nothing. The broker then decides, because a guess could drop a row that the
     /// topic accepts.
-    pub fn new<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> RecordLimits {
+    pub(crate) fn new<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> RecordLimits {
         let bytes = |name: &str| {
             value_of(name)
                 .and_then(|value| value.parse().ok())
@@ -140,7 +140,7 @@ impl RecordLimits {
     }
 
     /// Returns why the topic would refuse a record. Calls `now_ms` only if timestamps are limited.
-    pub fn refusal(
+    pub(crate) fn refusal(
         &self,
         topic: &Str,
         shape: RecordShape,

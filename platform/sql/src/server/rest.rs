@@ -47,7 +47,7 @@ const VERSION: &str = concat!("0.29.0-klamm-", env!("CARGO_PKG_VERSION"));
 
 const SERVICE_ID: &str = "default_";
 
-pub fn router(server: Arc<Server>) -> Router {
+pub(crate) fn router(server: Arc<Server>) -> Router {
     Router::new()
         .route("/", get(async || Redirect::to("/info")))
         .route("/info", get(info))
@@ -70,7 +70,7 @@ pub fn router(server: Arc<Server>) -> Router {
 }
 
 /// An error in ksqlDB's format.
-pub fn refuse(status: StatusCode, message: &str) -> Response {
+pub(crate) fn refuse(status: StatusCode, message: &str) -> Response {
     let code = u32::from(status.as_u16()) * 100;
     let body = json!({ "@type": "generic_error", "error_code": code, "message": message });
     (status, [(header::CONTENT_TYPE, JSON)], body.to_string()).into_response()

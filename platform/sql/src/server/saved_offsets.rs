@@ -39,21 +39,21 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
 const ACCOUNT_PREFIX: &str = "account:";
 
-pub type GroupOffsets = BTreeMap<TopicPartition, CommittedOffset>;
+pub(crate) type GroupOffsets = BTreeMap<TopicPartition, CommittedOffset>;
 
 /// Accounts by the name of their task.
-pub type AccountsByTask = BTreeMap<String, RecordAccount>;
+pub(crate) type AccountsByTask = BTreeMap<String, RecordAccount>;
 
 /// The topic with a query's saved offsets.
 #[derive(Clone, Debug)]
-pub struct OffsetsTopic {
+pub(crate) struct OffsetsTopic {
     name: Str,
     id: String,
 }
 
 impl OffsetsTopic {
     /// The record for the transaction that has counted up to this account.
-    pub fn account_record(&self, task: &str, account: &RecordAccount) -> ProducerRecord {
+    pub(crate) fn account_record(&self, task: &str, account: &RecordAccount) -> ProducerRecord {
         ProducerRecord {
             topic: self.name.clone(),
             partition: Some(0),
@@ -66,7 +66,7 @@ impl OffsetsTopic {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SavedOffset {
+pub(crate) struct SavedOffset {
     topic: String,
     /// The offset means nothing in a later topic of the same name.
     topic_id: String,
@@ -79,7 +79,7 @@ pub struct SavedOffset {
 }
 
 impl SavedOffset {
-    pub fn new(
+    pub(crate) fn new(
         (topic, partition): &TopicPartition,
         topic_id: String,
         offset: i64,
@@ -96,7 +96,7 @@ impl SavedOffset {
     }
 
     /// The record for the transaction that commits this offset.
-    pub fn into_record(self, offsets_topic: &OffsetsTopic) -> ProducerRecord {
+    pub(crate) fn into_record(self, offsets_topic: &OffsetsTopic) -> ProducerRecord {
         self.into_record_with_prefix(offsets_topic, "")
     }
 
@@ -113,14 +113,14 @@ impl SavedOffset {
 }
 
 /// Creates a query's topic for offsets, unless it exists.
-pub async fn create_topic(admin: &Admin, query: &str) -> Result<OffsetsTopic, ServerError> {
+pub(crate) async fn create_topic(admin: &Admin, query: &str) -> Result<OffsetsTopic, ServerError> {
     let name = create_internal(admin, offsets_topic(query).to_string(), 1, &CONFIGS).await?;
     let (_, id) = describe_topic(admin, &name).await?;
     Ok(OffsetsTopic { name, id })
 }
 
 /// Whether a query has ever saved an offset, or has tried to.
-pub async fn exist(admin: &Admin, query: &str) -> Result<bool, Error> {
+pub(crate) async fn exist(admin: &Admin, query: &str) -> Result<bool, Error> {
     let topic = offsets_topic(query);
     match admin.topic(&topic).await {
         Err(Error::NoTopic { .. }) => return Ok(false),
@@ -131,7 +131,7 @@ pub async fn exist(admin: &Admin, query: &str) -> Result<bool, Error> {
 }
 
 /// Copies the offsets that a query's group has now.
-pub async fn copy(cluster: &Cluster, query: &str) -> Result<(), ServerError> {
+pub(crate) async fn copy(cluster: &Cluster, query: &str) -> Result<(), ServerError> {
     let admin = Admin::new(cluster.clone());
     let group = group_id(query);
     let ids = topic_ids(&admin, admin.committed(&group).await?.into_keys().collect()).await?;
@@ -164,7 +164,7 @@ pub async fn copy(cluster: &Cluster, query: &str) -> Result<(), ServerError> {
 }
 
 /// Returns the saved offsets of some partitions. No transaction with their offsets may be open.
-pub async fn load(
+pub(crate) async fn load(
     cluster: &Cluster,
     topic: &OffsetsTopic,
     wanted: BTreeSet<TopicPartition>,
@@ -188,7 +188,7 @@ pub async fn load(
 }
 
 /// Returns the accounts of all tasks of a query.
-pub async fn load_accounts(cluster: &Cluster, topic: &OffsetsTopic) -> Result<AccountsByTask, Error> {
+pub(crate) async fn load_accounts(cluster: &Cluster, topic: &OffsetsTopic) -> Result<AccountsByTask, Error> {
     let mut latest = BTreeMap::new();
     let keep = |record: ConsumedRecord| {
         let key = str::from_utf8(record.key.as_deref().unwrap_or_default()).unwrap_or_default();
@@ -260,7 +260,10 @@ async fn topic_ids(
 }
 
 /// Whether a transaction was ever committed to one of these partitions of internal topics.
-pub async fn have_committed_records(cluster: &Cluster, partitions: &[TopicPartition]) -> Result<bool, Error> {
+pub(crate) async fn have_committed_records(
+    cluster: &Cluster,
+    partitions: &[TopicPartition],
+) -> Result<bool, Error> {
     if partitions.is_empty() {
         return Ok(false);
     }

@@ -28,7 +28,7 @@ use crate::types::{TYPE_NODES_MAX, Type};
 use crate::value::{Row, Value, decode_row};
 
 /// Schemas that were read or registered by one query.
-pub struct SchemaCache {
+pub(crate) struct SchemaCache {
     registry: RegistryHandle,
     read: BTreeMap<SchemaKey, Arc<Codec>>,
     /// The codecs for Protobuf messages that a statement selects by name, by schema id and message name.
@@ -53,7 +53,7 @@ struct SubjectFormat<'a> {
 
 /// The formats of a topic's records.
 #[derive(Clone, Copy)]
-pub struct TopicFormats<'a>([SubjectFormat<'a>; 2]);
+pub(crate) struct TopicFormats<'a>([SubjectFormat<'a>; 2]);
 
 impl<'a> TopicFormats<'a> {
     fn new(
@@ -80,7 +80,7 @@ impl<'a> TopicFormats<'a> {
         ])
     }
 
-    pub fn of_source(source: &'a DataSource) -> TopicFormats<'a> {
+    pub(crate) fn of_source(source: &'a DataSource) -> TopicFormats<'a> {
         let key = (&source.key_format, &source.key[..]);
         TopicFormats::new(
             &source.topic,
@@ -90,13 +90,13 @@ impl<'a> TopicFormats<'a> {
         )
     }
 
-    pub fn of_sink(sink: &'a Sink) -> TopicFormats<'a> {
+    pub(crate) fn of_sink(sink: &'a Sink) -> TopicFormats<'a> {
         let key = (&sink.key_format, &sink.key[..]);
         TopicFormats::new(&sink.topic, key, (&sink.value_format, &sink.value), sink.window)
     }
 
     /// Returns the formats, of key and value, that use the schema registry.
-    pub fn has_schemas(self) -> bool {
+    pub(crate) fn has_schemas(self) -> bool {
         self.with_schemas().next().is_some()
     }
 
@@ -254,7 +254,7 @@ fn decode_metered<T>(
 ///
 /// # Errors
 /// If there is no memory for the record's values.
-pub fn process_metered(
+pub(crate) fn process_metered(
     source: Option<&DataSource>,
     record: &InputRecord,
     decoded: DecodedRecord,
@@ -277,7 +277,7 @@ fn registry_error(refusal: &RegistryError) -> ServerError {
 
 impl SchemaCache {
     /// Creates an empty cache. It contacts the registry when the first schema is needed.
-    pub fn new(registry: &RegistryHandle) -> SchemaCache {
+    pub(crate) fn new(registry: &RegistryHandle) -> SchemaCache {
         SchemaCache {
             registry: registry.clone(),
             read: BTreeMap::new(),
@@ -292,7 +292,7 @@ impl SchemaCache {
     /// # Errors
     /// Fails if the registry is unavailable, or there is no memory for the columns. An unreadable key or value is an
     /// error of that record only.
-    pub async fn process(
+    pub(crate) async fn process(
         &mut self,
         source: Option<&DataSource>,
         record: &InputRecord,
@@ -374,7 +374,7 @@ impl SchemaCache {
     ///
     /// # Errors
     /// Fails if the registry is unavailable.
-    pub async fn text(
+    pub(crate) async fn text(
         &mut self,
         content: &Bytes,
         header: Option<&[u8]>,
@@ -429,7 +429,7 @@ impl SchemaCache {
     /// # Errors
     /// Fails if the registry is unavailable or rejects a schema. A row that does not fit a given schema is an error of
     /// that row only.
-    pub async fn encode_result(
+    pub(crate) async fn encode_result(
         &mut self,
         formats: TopicFormats<'_>,
         writer: &SinkWriter,
@@ -452,7 +452,7 @@ impl SchemaCache {
     /// Encodes a row that a client inserts, using the latest schemas of the topic. Its key thus has the same bytes and
     /// partition as in the records of the application that registered them. If the latest schema lacks some of the
     /// value's columns, the schema for the columns is registered as a new version.
-    pub async fn encode_insert(
+    pub(crate) async fn encode_insert(
         &mut self,
         source: &DataSource,
         mut written: OutputRecord,
@@ -589,7 +589,7 @@ impl SchemaCache {
     ///
     /// # Errors
     /// Returns the errors that [`SchemaCache::register_source`] would return.
-    pub async fn validate(&mut self, source: &DataSource) -> Result<(), ServerError> {
+    pub(crate) async fn validate(&mut self, source: &DataSource) -> Result<(), ServerError> {
         for (subject, candidate) in self.schemas_to_register(source).await? {
             let validated = self.registry.call(async move |all| {
                 all.require(Operation::Write, &subject)?;
@@ -609,7 +609,7 @@ impl SchemaCache {
     ///
     /// # Errors
     /// Fails if the registry is unavailable or rejects a schema.
-    pub async fn register_source(&mut self, source: &DataSource) -> Result<(), ServerError> {
+    pub(crate) async fn register_source(&mut self, source: &DataSource) -> Result<(), ServerError> {
         // An earlier registration may have been deleted since.
         for part in TopicFormats::of_source(source).with_schemas() {
             self.forget(part);
@@ -682,7 +682,7 @@ impl SchemaCache {
     ///
     /// # Errors
     /// If the registry is unavailable, or other schemas refer to these.
-    pub async fn delete_subjects(&mut self, source: &DataSource) -> Result<(), ServerError> {
+    pub(crate) async fn delete_subjects(&mut self, source: &DataSource) -> Result<(), ServerError> {
         for part in TopicFormats::of_source(source).with_schemas() {
             let subject = part.subject();
             self.forget(part);
@@ -703,7 +703,7 @@ impl SchemaCache {
     ///
     /// # Errors
     /// If there is no such schema, or it does not fit the format.
-    pub async fn columns(
+    pub(crate) async fn columns(
         &mut self,
         topic: &str,
         side: RecordSide,

@@ -22,7 +22,7 @@ const CLIENT_ID: &str = "klamm-sql";
 type ConnectionPools = BTreeMap<Option<String>, Weak<ConnectionPool>>;
 
 #[derive(Clone)]
-pub struct QueryServices {
+pub(crate) struct QueryServices {
     /// How to connect to the cluster.
     pub options: Options,
     /// The same with the server's own rights.
@@ -42,7 +42,7 @@ pub struct QueryServices {
 
 impl QueryServices {
     /// Returns services that act with a user's rights.
-    pub fn for_account(&self, account: Account) -> QueryServices {
+    pub(crate) fn for_account(&self, account: Account) -> QueryServices {
         QueryServices {
             options: account.options(CLIENT_ID, &[]),
             registry: RegistryHandle {
@@ -58,7 +58,7 @@ impl QueryServices {
     ///
     /// # Errors
     /// Returns the future's error, or the reason why the login has ended.
-    pub async fn while_logged_in(
+    pub(crate) async fn while_logged_in(
         &self,
         work: impl Future<Output = Result<(), ServerError>>,
     ) -> Result<(), ServerError> {
@@ -78,7 +78,7 @@ impl QueryServices {
     /// queries of an owner share one pool that has these rights for every query's names, and each query uses only its
     /// own names. But users choose the sources and the sink. If one of those has such an internal name, the query gets
     /// a separate pool, on which the brokers check the owner's rights.
-    pub fn pool(&self, query: &str, topics: &[&str]) -> Arc<ConnectionPool> {
+    pub(crate) fn pool(&self, query: &str, topics: &[&str]) -> Arc<ConnectionPool> {
         let create = |pattern, group: &str, prefix: &str| {
             let own = [
                 (ResourceType::TransactionalId, PatternType::Prefixed, prefix),
@@ -110,7 +110,7 @@ impl QueryServices {
     }
 
     /// Returns the connection pool with the server's own rights.
-    pub fn server_pool(&self) -> Arc<ConnectionPool> {
+    pub(crate) fn server_pool(&self) -> Arc<ConnectionPool> {
         let of_server = QueryServices {
             options: self.server_options.clone(),
             account: None,
@@ -122,7 +122,7 @@ impl QueryServices {
 
     /// Returns the services for a query over these sources. A query that reads the processing log does not write to it,
     /// because each of its entries could cause another one, without end.
-    pub fn for_sources(&self, metastore: &Metastore, sources: &[String]) -> QueryServices {
+    pub(crate) fn for_sources(&self, metastore: &Metastore, sources: &[String]) -> QueryServices {
         QueryServices {
             log: self.log.clone().filter(|_| !metastore.is_fed_by_log(sources)),
             ..self.clone()
@@ -133,14 +133,14 @@ impl QueryServices {
 /// A handle to the schema registry. The registry's state exists once in memory, and the runtime that created it keeps
 /// it up to date.
 #[derive(Clone)]
-pub struct RegistryHandle {
+pub(crate) struct RegistryHandle {
     schemas: Schemas,
     runtime: Handle,
 }
 
 impl RegistryHandle {
     /// Must be called inside the runtime that lasts as long as the server.
-    pub fn new(cluster: Options) -> RegistryHandle {
+    pub(crate) fn new(cluster: Options) -> RegistryHandle {
         RegistryHandle {
             schemas: Schemas::of(cluster),
             runtime: Handle::current(),
@@ -151,7 +151,7 @@ impl RegistryHandle {
     ///
     /// # Errors
     /// Returns the registry's error.
-    pub async fn call<T, F>(&self, operation: impl FnOnce(Schemas) -> F) -> Result<T, RegistryError>
+    pub(crate) async fn call<T, F>(&self, operation: impl FnOnce(Schemas) -> F) -> Result<T, RegistryError>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, RegistryError>> + Send + 'static,

@@ -30,7 +30,7 @@ const MEMTABLE_SHARES_MAX: usize = 40;
 /// How many files of stores are kept open.
 const FILES_MAX: usize = 64;
 
-pub struct StateDir {
+pub(crate) struct StateDir {
     path: PathBuf,
     claim: Mutex<Option<LockedDir>>,
     /// Each [`MemtableQuota`] has a reference.
@@ -39,7 +39,7 @@ pub struct StateDir {
 
 /// The directory, once this process has locked it.
 #[derive(Clone)]
-pub struct LockedDir {
+pub(crate) struct LockedDir {
     pub node_id: String,
     pub caches: StoreCaches,
     _cache_memory: Arc<MemoryPermit>,
@@ -47,25 +47,25 @@ pub struct LockedDir {
 }
 
 /// A worker's share of the memory for memtables. The workers that have one share it evenly.
-pub struct MemtableQuota {
+pub(crate) struct MemtableQuota {
     workers: Arc<()>,
     memory: MemoryPermit,
 }
 
 impl MemtableQuota {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let workers = (Arc::strong_count(&self.workers) - 1).clamp(1, MEMTABLE_SHARES_MAX);
         (SQL_STORES.capacity() - cache_bytes()) / workers
     }
 
     /// Reports the size of the worker's memtables to the pool.
-    pub fn count(&mut self, bytes: usize) {
+    pub(crate) fn count(&mut self, bytes: usize) {
         self.memory.resize(bytes);
     }
 }
 
 impl StateDir {
-    pub fn new(path: PathBuf) -> StateDir {
+    pub(crate) fn new(path: PathBuf) -> StateDir {
         StateDir {
             path,
             claim: Mutex::new(None),
@@ -77,7 +77,7 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails on an I/O error, or if another process holds the lock.
-    pub fn claim(&self) -> io::Result<LockedDir> {
+    pub(crate) fn claim(&self) -> io::Result<LockedDir> {
         let mut claim = lock(&self.claim);
         if let Some(claim) = &*claim {
             return Ok(claim.clone());
@@ -119,7 +119,7 @@ impl StateDir {
         })
     }
 
-    pub fn memtable_quota(&self) -> MemtableQuota {
+    pub(crate) fn memtable_quota(&self) -> MemtableQuota {
         MemtableQuota {
             workers: Arc::clone(&self.memtable_quotas),
             memory: SQL_STORES.permit(),
@@ -127,7 +127,7 @@ impl StateDir {
     }
 
     /// The directory for the stores of a query. Clients can choose the id, so it is escaped.
-    pub fn of_query(&self, id: &str) -> PathBuf {
+    pub(crate) fn of_query(&self, id: &str) -> PathBuf {
         if id.is_empty() {
             // An empty name would give it the directory of all queries.
             return self.path.join("queries").join("%");
@@ -140,7 +140,7 @@ impl StateDir {
     }
 
     /// Returns a new directory name for a materialized table or a push query's state.
-    pub fn for_table(&self) -> PathBuf {
+    pub(crate) fn for_table(&self) -> PathBuf {
         self.path.join("tables").join(format!("{:016x}", random_u64()))
     }
 
@@ -148,7 +148,7 @@ impl StateDir {
     ///
     /// # Errors
     /// Those of [`StateDir::claim`].
-    pub fn retain<'a>(&self, ids: impl Iterator<Item = &'a String>) -> io::Result<()> {
+    pub(crate) fn retain<'a>(&self, ids: impl Iterator<Item = &'a String>) -> io::Result<()> {
         let queries = self.path.join("queries");
         if queries.exists() || self.path.join("tables").exists() {
             self.claim()?;
@@ -161,7 +161,7 @@ impl StateDir {
 ///
 /// # Errors
 /// Returns I/O errors.
-pub fn remove_others(folder: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+pub(crate) fn remove_others(folder: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());
     }

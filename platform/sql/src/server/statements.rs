@@ -30,7 +30,7 @@ const OFFSETS_WAIT: Duration = Duration::from_secs(2);
 
 /// State between the statements of a request.
 #[derive(Default)]
-pub struct Session {
+pub(crate) struct Session {
     pub settings: Settings,
     pub variables: Variables,
     /// Warnings to add to the next response. SET cannot have its own response, because ksqlDB has none and clients
@@ -48,7 +48,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails for an unknown or unsupported property.
-    pub fn apply(&mut self, parsed: &ParsedStatement) -> Result<bool, RestError> {
+    pub(crate) fn apply(&mut self, parsed: &ParsedStatement) -> Result<bool, RestError> {
         let checked = |name, value| {
             check_property(name, value).map_err(|error| RestError::statement(error, &parsed.text))
         };
@@ -79,7 +79,11 @@ impl Server {
     ///
     /// # Errors
     /// The first unexpected token, or wrong pattern.
-    pub async fn parse(&self, text: &str, session: &Session) -> Result<Vec<ParsedStatement>, RestError> {
+    pub(crate) async fn parse(
+        &self,
+        text: &str,
+        session: &Session,
+    ) -> Result<Vec<ParsedStatement>, RestError> {
         let parse = || {
             let parsed = session.variables.substitute(text);
             let parsed = parsed.and_then(|text| language::statements(&text));
@@ -111,7 +115,7 @@ impl Server {
     ///
     /// # Errors
     /// That of the first statement that fails; earlier ones stay in effect.
-    pub async fn run(&self, text: &str, session: &mut Session) -> Result<String, RestError> {
+    pub(crate) async fn run(&self, text: &str, session: &mut Session) -> Result<String, RestError> {
         // Build the response as text, because JSON values take many times the memory of their text.
         let mut responses = "[".to_owned();
         for parsed in self.parse(text, session).await? {
@@ -415,7 +419,11 @@ impl Server {
     }
 
     /// The description of a stream or table.
-    pub async fn describe_source(&self, source: &DataSource, extended: bool) -> Result<Value, ServerError> {
+    pub(crate) async fn describe_source(
+        &self,
+        source: &DataSource,
+        extended: bool,
+    ) -> Result<Value, ServerError> {
         let admin = Admin::new(self.cluster().await?);
         let topic = admin.topic(&source.topic.as_str().into()).await?;
         let replicas = topic

@@ -33,7 +33,7 @@ const CHECKPOINT_KEY: &[u8] = &[u8::MAX; 3];
 const CAUGHT_UP_FILE: &str = "caught-up";
 
 /// The `delete.retention.ms` of changelog topics.
-pub const DELETE_RETENTION_MS: i64 = 24 * 3_600_000;
+pub(crate) const DELETE_RETENTION_MS: i64 = 24 * 3_600_000;
 
 /// How long a change may stay in the memtable before a checkpoint. This bounds the restore work after a crash.
 const CHECKPOINT_INTERVAL_MS: i64 = 30_000;
@@ -46,13 +46,13 @@ const PURGE_KEYS: usize = 1000;
 
 /// The caches that all stores of a node share: blocks that were read, and open files.
 #[derive(Clone)]
-pub struct StoreCaches {
+pub(crate) struct StoreCaches {
     blocks: Arc<Cache>,
     files: Arc<DescriptorTable>,
 }
 
 impl StoreCaches {
-    pub fn new(bytes: u64, files: usize) -> StoreCaches {
+    pub(crate) fn new(bytes: u64, files: usize) -> StoreCaches {
         StoreCaches {
             blocks: Arc::new(Cache::with_capacity_bytes(bytes)),
             files: Arc::new(DescriptorTable::new(files)),
@@ -71,7 +71,7 @@ struct Checkpoint {
 }
 
 /// A task's state store on disk. It cannot undo changes, so the caller must drop it if its transaction fails.
-pub struct PersistentStore {
+pub(crate) struct PersistentStore {
     path: PathBuf,
     tree: AnyTree,
     /// Even a look-up in an empty tree takes as long as all other work of the store for a new key.
@@ -91,7 +91,7 @@ impl PersistentStore {
     ///
     /// # Errors
     /// Fails if no store can be created at `path`.
-    pub fn open(
+    pub(crate) fn open(
         path: PathBuf,
         caches: &StoreCaches,
         topic_id: &str,
@@ -146,42 +146,42 @@ impl PersistentStore {
     }
 
     /// The next offset of the changelog.
-    pub fn offset(&self) -> i64 {
+    pub(crate) fn offset(&self) -> i64 {
         self.position.offset
     }
 
     /// The approximate memory that a checkpoint would free.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.memtable.memory_bytes()
     }
 
-    pub fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.tree.disk_space()
     }
 
     /// Whether compaction may soon remove deletions from the changelog that this store has not read.
-    pub fn is_stale(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_stale(&self, now_ms: i64) -> bool {
         now_ms - self.position.current_ms > DELETE_RETENTION_MS / 2
     }
 
     /// Applies a committed record of the changelog.
-    pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
+    pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.write(key, value, false);
     }
 
     /// Notes that the store has all changes before an offset.
-    pub fn advance(&mut self, offset: i64) {
+    pub(crate) fn advance(&mut self, offset: i64) {
         self.position.offset = self.position.offset.max(offset);
         self.memtable.shrink();
     }
 
     /// Frees the memory of replaced values, unless the store has changes that were not taken.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.memtable.shrink();
     }
 
     /// Records that the store has caught up with the changelog.
-    pub fn set_current(&mut self, now_ms: i64) {
+    pub(crate) fn set_current(&mut self, now_ms: i64) {
         self.position.current_ms = now_ms;
     }
 
@@ -189,13 +189,13 @@ impl PersistentStore {
     ///
     /// # Errors
     /// If a read has failed. The transaction must be aborted then.
-    pub fn take_changes(&mut self) -> io::Result<impl Iterator<Item = Entry<'_>> + Send> {
+    pub(crate) fn take_changes(&mut self) -> io::Result<impl Iterator<Item = Entry<'_>> + Send> {
         self.check()?;
         Ok(self.memtable.take_changes())
     }
 
     /// Whether [`PersistentStore::take_changes`] has any.
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         self.memtable.has_changes()
     }
 
@@ -203,7 +203,7 @@ impl PersistentStore {
     ///
     /// # Errors
     /// Those of [`PersistentStore::checkpoint`].
-    pub fn purge(
+    pub(crate) fn purge(
         &mut self,
         is_expired: impl Fn(&[u8]) -> bool,
         memory_bytes_max: usize,
@@ -231,12 +231,12 @@ impl PersistentStore {
         self.check()
     }
 
-    pub fn is_due(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
         now_ms >= self.due_ms()
     }
 
     /// The time for the next checkpoint. An idle store has a few a day, so that it does not count as stale.
-    pub fn due_ms(&self) -> i64 {
+    pub(crate) fn due_ms(&self) -> i64 {
         let interval_ms = if self.memtable.is_empty() {
             DELETE_RETENTION_MS / 24
         } else {
@@ -249,7 +249,7 @@ impl PersistentStore {
     ///
     /// # Errors
     /// Those of the disk. The store must be dropped then.
-    pub fn checkpoint(&mut self, now_ms: i64) -> io::Result<()> {
+    pub(crate) fn checkpoint(&mut self, now_ms: i64) -> io::Result<()> {
         assert!(
             !self.memtable.has_changes(),
             "the disk has only committed changes"
@@ -290,7 +290,7 @@ impl PersistentStore {
 
     /// Returns the store's first error, if any. Unless the disk is merely full, this also removes the files, because
     /// they may be damaged.
-    pub fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         let Some(failure) = &self.failure else {
             return Ok(());
         };

@@ -13,7 +13,7 @@ use crate::language::STACK_BYTES;
 ///
 /// # Errors
 /// Fails if the operating system cannot create a thread.
-pub fn run_on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
+pub(crate) fn run_on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
     if thread_pool::is_pool_thread() {
         return Ok(work());
     }
@@ -37,7 +37,7 @@ pub fn run_on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T,
 ///
 /// # Errors
 /// Fails if the operating system cannot create a thread.
-pub fn spawn_thread<F: Future<Output = ()>>(
+pub(crate) fn spawn_thread<F: Future<Output = ()>>(
     name: &str,
     work: impl FnOnce() -> F + Send + 'static,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
@@ -55,12 +55,12 @@ pub fn spawn_thread<F: Future<Output = ()>>(
 ///
 /// # Errors
 /// Returns the error of `work`.
-pub async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
 
-pub fn random_u64() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     RandomState::new().hash_one(0u8)
 }

@@ -39,12 +39,12 @@ const RUNNING_QUERY_BYTES: usize = 1 << 20;
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// The pool for the persistent queries of the process.
-pub static QUERY_POOL: ThreadPool =
+pub(crate) static QUERY_POOL: ThreadPool =
     ThreadPool::new("sql-query", || (cores().div_ceil(4), cores() + SPARE_THREADS));
 
 /// The pool that plans clients' SELECT statements and runs pull queries of tables. It has a thread for each query that
 /// may run at once.
-pub static CLIENT_POOL: ThreadPool = ThreadPool::new("sql-client", || (1, 128));
+pub(crate) static CLIENT_POOL: ThreadPool = ThreadPool::new("sql-client", || (1, 128));
 
 static RUN_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(run_permit_count()));
 
@@ -67,17 +67,17 @@ fn run_permit_count() -> usize {
 /// Acquires a permit for a persistent query to open or write its stores. Queries that started together checkpoint
 /// together, and the limit leaves threads for the commits of other queries. The caller must have no open transaction,
 /// and must not await while it holds the permit.
-pub async fn acquire_disk_permit() -> Option<SemaphorePermit<'static>> {
+pub(crate) async fn acquire_disk_permit() -> Option<SemaphorePermit<'static>> {
     // The semaphore is never closed.
     DISK_PERMITS.acquire().await.ok()
 }
 
 /// Whether the caller runs on a thread of a pool.
-pub fn is_pool_thread() -> bool {
+pub(crate) fn is_pool_thread() -> bool {
     IS_INSIDE.get()
 }
 
-pub struct ThreadPool {
+pub(crate) struct ThreadPool {
     name: &'static str,
     /// Returns the number of threads for sockets and timers, and the maximum number for polling futures.
     sizes: fn() -> (usize, usize),
@@ -104,7 +104,7 @@ impl ThreadPool {
     ///
     /// # Errors
     /// If the operating system refuses a runtime.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
         let job = Arc::new(Job {
             runtimes: self.runtimes()?,
             future: Mutex::new(Some(Box::pin(work))),
@@ -121,7 +121,7 @@ impl ThreadPool {
     ///
     /// # Errors
     /// Those of [`ThreadPool::spawn`], or if the future panics.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
@@ -209,22 +209,22 @@ impl Wake for Job {
 
 /// A permit for a persistent query to fetch, process and commit one round. If all queries did that at once, each would
 /// need buffers and connections, and their transactions would time out on a busy node.
-pub struct RunPermit(Option<SemaphorePermit<'static>>);
+pub(crate) struct RunPermit(Option<SemaphorePermit<'static>>);
 
 impl RunPermit {
     /// Acquires a permit, in first-come, first-served order.
-    pub async fn take() -> RunPermit {
+    pub(crate) async fn take() -> RunPermit {
         // The semaphore is never closed.
         RunPermit(RUN_PERMITS.acquire().await.ok())
     }
 
     /// Whether other queries may be waiting for a permit.
-    pub fn is_contended() -> bool {
+    pub(crate) fn is_contended() -> bool {
         RUN_PERMITS.available_permits() == 0
     }
 
     /// Runs one round while holding the permit. If the round blocks, the permit passes to another query.
-    pub async fn during<T>(self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn during<T>(self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Ok(done) = timeout(PERMIT_HOLD_MAX, &mut work).await {
             return done;

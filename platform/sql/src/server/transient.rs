@@ -65,7 +65,7 @@ const WAITING_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Which records of streams a query reads. Tables are always read from their first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadRange {
+pub(crate) enum ReadRange {
     /// Only records that arrive after the query starts.
     New,
     /// Existing and new records.
@@ -77,10 +77,10 @@ pub enum ReadRange {
 }
 
 /// A row, or the error that ended the query.
-pub type RowResult = Result<ResultRow, String>;
+pub(crate) type RowResult = Result<ResultRow, String>;
 
 /// A row for a client.
-pub struct ResultRow {
+pub(crate) struct ResultRow {
     pub row: Row,
     /// Whether the row was deleted from its table. Only the columns of its key have values then.
     pub is_tombstone: bool,
@@ -89,7 +89,7 @@ pub struct ResultRow {
 }
 
 /// A handle to a running push or pull query.
-pub struct TransientQuery {
+pub(crate) struct TransientQuery {
     pub id: String,
     pub columns: Vec<Column>,
     /// The names that identify a row, in a pull query of a table.
@@ -108,7 +108,7 @@ pub struct TransientQuery {
 }
 
 /// What a node knows about one of its transient queries.
-pub struct TransientEntry {
+pub(crate) struct TransientEntry {
     /// Cancels the query.
     pub ended: Arc<AtomicBool>,
     user: Option<Arc<str>>,
@@ -118,7 +118,7 @@ pub struct TransientEntry {
 
 impl TransientQuery {
     /// Takes the notice that the query has begun to wait. If there is none, the task is woken for the next one.
-    pub fn poll_wait(&mut self, context: &mut Context<'_>) -> Option<String> {
+    pub(crate) fn poll_wait(&mut self, context: &mut Context<'_>) -> Option<String> {
         match self.shows_waits.then(|| self.waits.poll_recv(context))? {
             Poll::Ready(notice) => notice,
             Poll::Pending => None,
@@ -126,7 +126,7 @@ impl TransientQuery {
     }
 
     /// Returns a warning if some records could not be read. Call it after the last row.
-    pub fn warning(&mut self) -> Option<String> {
+    pub(crate) fn warning(&mut self) -> Option<String> {
         self.tally.try_recv().ok()?.faults.unreadable()
     }
 }
@@ -140,7 +140,7 @@ impl Drop for TransientQuery {
 
 /// The records that a query has processed.
 #[derive(Default, Serialize)]
-pub struct QueryStats {
+pub(crate) struct QueryStats {
     read: u64,
     #[serde(flatten)]
     faults: ErrorCounts,
@@ -148,7 +148,7 @@ pub struct QueryStats {
 
 /// Handles a request on the client thread pool. There it can parse, plan and start a lookup without spawning a thread,
 /// which would take longer than the lookup itself.
-pub async fn run_on_client_pool(request: Request, next: Next) -> Result<Response, RestError> {
+pub(crate) async fn run_on_client_pool(request: Request, next: Next) -> Result<Response, RestError> {
     let response = thread_pool::CLIENT_POOL.run(next.run(request)).await;
     response.map_err(|error| RestError::generic(50000, error.to_string()))
 }
@@ -157,7 +157,7 @@ pub async fn run_on_client_pool(request: Request, next: Next) -> Result<Response
 ///
 /// # Errors
 /// If there is none.
-pub fn thread_memory() -> Result<MemoryReservation, RestError> {
+pub(crate) fn thread_memory() -> Result<MemoryReservation, RestError> {
     let memory = MemoryReservation::for_task();
     memory.map_err(|error| RestError::generic(40003, format!("The query cannot start: {error}")))
 }
@@ -167,7 +167,7 @@ impl Server {
     ///
     /// # Errors
     /// Fails if too many are running.
-    pub fn admit(&self) -> Result<(String, Arc<AtomicBool>), RestError> {
+    pub(crate) fn admit(&self) -> Result<(String, Arc<AtomicBool>), RestError> {
         let mut shared = self.shared();
         shared
             .transient
@@ -191,7 +191,7 @@ impl Server {
     }
 
     /// A notice for each of the user's push queries on this node that waits.
-    pub fn push_query_waits(&self) -> Vec<String> {
+    pub(crate) fn push_query_waits(&self) -> Vec<String> {
         let user = self.principal();
         let shared = self.shared();
         let running = shared
@@ -212,7 +212,7 @@ impl Server {
     ///
     /// # Errors
     /// If too many are running, or the user may not read a source.
-    pub fn start_transient(
+    pub(crate) fn start_transient(
         &self,
         plan: QueryPlan,
         extent: ReadRange,
@@ -765,7 +765,7 @@ async fn start_positions(
 }
 
 /// All partitions of a topic.
-pub async fn partitions(admin: &Admin, topic: &str) -> Result<BTreeSet<TopicPartition>, ServerError> {
+pub(crate) async fn partitions(admin: &Admin, topic: &str) -> Result<BTreeSet<TopicPartition>, ServerError> {
     let topic: Str = topic.to_owned().into();
     let found = admin.topic(&topic).await?;
     Ok(found

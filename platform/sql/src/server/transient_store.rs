@@ -12,12 +12,12 @@ use crate::engine::{MemoryStore, StateStore};
 /// The most disk space of one push query.
 const DISK_BYTES_MAX: u64 = 8 << 30;
 
-pub enum TransientStore {
+pub(crate) enum TransientStore {
     Memory(MemoryStore),
     Disk(Box<SpilledStore>),
 }
 
-pub struct SpilledStore {
+pub(crate) struct SpilledStore {
     store: PersistentStore,
     quota: MemtableQuota,
     _folder: TemporaryFolder,
@@ -34,7 +34,7 @@ impl Drop for TemporaryFolder {
 
 impl TransientStore {
     /// The memory that the query has to reserve. The memtable of a store on the disk counts in the stores' pool.
-    pub fn reserved_bytes(&self) -> usize {
+    pub(crate) fn reserved_bytes(&self) -> usize {
         match self {
             TransientStore::Memory(store) => store.bytes(),
             TransientStore::Disk(_) => 0,
@@ -42,7 +42,7 @@ impl TransientStore {
     }
 
     /// Moves the state to the disk, unless it is there.
-    pub fn spill(&mut self, dir: &StateDir) -> io::Result<()> {
+    pub(crate) fn spill(&mut self, dir: &StateDir) -> io::Result<()> {
         let TransientStore::Memory(memory) = self else {
             return Ok(());
         };
@@ -63,7 +63,7 @@ impl TransientStore {
     ///
     /// # Errors
     /// If a read or write has failed, or the state is too large. Results since the last call are invalid then.
-    pub fn maintain(&mut self) -> io::Result<()> {
+    pub(crate) fn maintain(&mut self) -> io::Result<()> {
         let TransientStore::Disk(spilled) = self else {
             return Ok(());
         };

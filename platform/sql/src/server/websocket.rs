@@ -33,7 +33,7 @@ const INCOMING_BYTES_MAX: usize = 4096;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The data to send on a socket.
-pub enum MessageSource {
+pub(crate) enum MessageSource {
     Rows(TransientQuery),
     /// The lines of PRINT.
     Lines(mpsc::Receiver<String>),
@@ -55,7 +55,7 @@ impl MessageSource {
 }
 
 /// The response to a handshake, and the connection once that is sent; `None` if the request is not a handshake.
-pub fn accept(mut request: Request) -> Option<(Response, OnUpgrade)> {
+pub(crate) fn accept(mut request: Request) -> Option<(Response, OnUpgrade)> {
     let upgrade = request.extensions_mut().remove::<OnUpgrade>()?;
     let value = |name| request.headers().get(&name).map(|value| value.as_bytes());
     if !value(header::UPGRADE)?.eq_ignore_ascii_case(b"websocket")
@@ -79,7 +79,7 @@ pub fn accept(mut request: Request) -> Option<(Response, OnUpgrade)> {
 }
 
 /// Sends the source's messages until it ends or the client disconnects.
-pub async fn serve(upgrade: OnUpgrade, feed: MessageSource) {
+pub(crate) async fn serve(upgrade: OnUpgrade, feed: MessageSource) {
     let Ok(connection) = upgrade.await else { return };
     let config = WebSocketConfig::default()
         .read_buffer_size(INCOMING_BYTES_MAX)

@@ -150,7 +150,7 @@ pub fn check_property(name: &str, value: Option<&str>) -> Result<Option<String>,
 ///
 /// # Errors
 /// The message quotes that value.
-pub fn check_request_property(name: &str, value: &str) -> Result<Option<String>, String> {
+pub(crate) fn check_request_property(name: &str, value: &str) -> Result<Option<String>, String> {
     match check_property(name, Some(value)) {
         Err(error) if SUPPORTED.iter().any(|(known, _)| *known == strip_prefixes(name)) => Err(error),
         checked => Ok(checked

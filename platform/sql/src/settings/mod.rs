@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 mod definitions;
 
-pub use definitions::{check_property, check_request_property};
+pub use definitions::check_property;
+pub(crate) use definitions::check_request_property;
 
-pub const DAY_MS: i64 = 24 * 3_600_000;
+pub(crate) const DAY_MS: i64 = 24 * 3_600_000;
 
 /// The most threads of a query on one node. Each has its own transactions and buffers.
 const THREADS_MAX: usize = 8;
 
 /// Whether a new join with several partitions repartitions the sources that SQL has not written.
-pub const JOIN_REPARTITION: &str = "klamm.join.repartition";
+pub(crate) const JOIN_REPARTITION: &str = "klamm.join.repartition";
 
 /// The silence after which a source partition is idle, and how far it then stays behind the clock.
 const UPLOAD_ALLOWANCE: &str = "klamm.late.upload.allowance.ms";
@@ -20,14 +21,14 @@ const UPLOAD_ALLOWANCE_DEFAULT_MS: i64 = 30_000;
 
 /// Properties by name. The names are stored without their Kafka Streams prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
+pub(crate) struct Settings {
     properties: BTreeMap<String, String>,
     pub defaults: QueryDefaults,
 }
 
 /// What a query uses where neither its statement nor a property says otherwise. It keeps them for life.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueryDefaults {
+pub(crate) struct QueryDefaults {
     /// The grace period of every window and join, whatever its size.
     pub grace_ms: Option<i64>,
     /// The most elements of COLLECT_LIST and COLLECT_SET.
@@ -35,33 +36,33 @@ pub struct QueryDefaults {
 }
 
 impl Settings {
-    pub fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.properties
             .insert(strip_prefixes(name).to_owned(), value.to_owned());
     }
 
-    pub fn unset(&mut self, name: &str) {
+    pub(crate) fn unset(&mut self, name: &str) {
         self.properties.remove(strip_prefixes(name));
     }
 
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.properties.get(strip_prefixes(name)).map(String::as_str)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.properties
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Whether a boolean property is true. All of them are true by default.
-    pub fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         self.get(name)
             .is_none_or(|value| !value.eq_ignore_ascii_case("false"))
     }
 
     /// How many elements an aggregate function may collect.
-    pub fn collect_limit(&self, function: &str) -> i64 {
+    pub(crate) fn collect_limit(&self, function: &str) -> i64 {
         let name = format!("ksql.functions.{}.limit", function.to_lowercase());
         self.get(&name)
             .and_then(|value| value.parse().ok())
@@ -70,27 +71,27 @@ impl Settings {
     }
 
     /// The grace period of a window or join of this size that names none. As in ksqlDB, both add up to a day.
-    pub fn default_grace_ms(&self, size_ms: i64) -> i64 {
+    pub(crate) fn default_grace_ms(&self, size_ms: i64) -> i64 {
         self.defaults
             .grace_ms
             .unwrap_or(DAY_MS.saturating_sub(size_ms).max(0))
     }
 
     /// The size of the record cache; 0 if there is none.
-    pub fn cache_bytes(&self) -> usize {
+    pub(crate) fn cache_bytes(&self) -> usize {
         let given = self.get("statestore.cache.max.bytes");
         let given = given.or_else(|| self.get("cache.max.bytes.buffering"));
         given.and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
     /// On how many other nodes the state of each task has a copy.
-    pub fn standbys(&self) -> usize {
+    pub(crate) fn standbys(&self) -> usize {
         let given = self.get("num.standby.replicas");
         given.and_then(|value| value.parse().ok()).unwrap_or(1)
     }
 
     /// How many threads of each node run a persistent query.
-    pub fn threads(&self) -> usize {
+    pub(crate) fn threads(&self) -> usize {
         let given = self.get("num.stream.threads");
         given
             .and_then(|value| value.parse().ok())
@@ -99,13 +100,13 @@ impl Settings {
     }
 
     /// How far an idle partition counts as being behind the clock.
-    pub fn upload_allowance_ms(&self) -> i64 {
+    pub(crate) fn upload_allowance_ms(&self) -> i64 {
         let given = self.get(UPLOAD_ALLOWANCE).and_then(|value| value.parse().ok());
         given.unwrap_or(UPLOAD_ALLOWANCE_DEFAULT_MS).max(0)
     }
 
     /// Whether queries begin with the first existing record.
-    pub fn starts_at_earliest(&self) -> bool {
+    pub(crate) fn starts_at_earliest(&self) -> bool {
         self.get("auto.offset.reset")
             .is_some_and(|value| value.eq_ignore_ascii_case("earliest"))
     }

@@ -1,7 +1,7 @@
 //! Test cases of ksqlDB with another result here, on purpose or because they test ksqlDB's internals.
 
 /// The names of cases, or their beginnings, with the reason.
-pub const DIFFERENCES: &[(&str, &str)] = &[
+pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ("average-udaf - average - DELIMITED", STATE),
     ("correlation-udaf - correlation - DELIMITED", STATE),
     ("standarddeviation - stddev_sam", STATE),

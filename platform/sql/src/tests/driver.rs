@@ -24,7 +24,7 @@ struct RunningQuery {
 
 /// A metastore in which every topic has one partition.
 #[derive(Default)]
-pub struct Driver {
+pub(crate) struct Driver {
     pub metastore: Metastore,
     pub settings: Settings,
     running: BTreeMap<String, RunningQuery>,
@@ -51,7 +51,7 @@ struct CommittedState {
 const NOW_MS: i64 = 1_700_000_000_000;
 
 impl Driver {
-    pub fn run(&mut self, text: &str) -> Result<Vec<StatementEffects>, String> {
+    pub(crate) fn run(&mut self, text: &str) -> Result<Vec<StatementEffects>, String> {
         let parsed = language::statements(text).map_err(|error| error.to_string())?;
         let mut all = Vec::new();
         for one in parsed {
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     /// Writes a record, and runs every query that reads it or one of its results.
-    pub fn produce(&mut self, topic: &str, written: OutputRecord) {
+    pub(crate) fn produce(&mut self, topic: &str, written: OutputRecord) {
         let mut waiting = VecDeque::from([(topic.to_owned(), written)]);
         while let Some((topic, written)) = waiting.pop_front() {
             let record = self.record(&topic, &written);
@@ -169,7 +169,7 @@ impl Driver {
         }
     }
 
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         let settled = |running: &mut RunningQuery| {
             running.task.prepare_commit(&mut running.state);
             running.state.clone()
@@ -182,7 +182,7 @@ impl Driver {
     }
 
     /// Loses the tasks, and all since the last commit.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         let committed = self.committed.clone().unwrap();
         (self.written, self.offsets) = (committed.written, committed.offsets);
         for (running, state) in self.running.values_mut().zip(committed.states) {
@@ -209,7 +209,7 @@ impl Driver {
     }
 
     /// Writes a record with a text value, and a key in the format of the stream that reads the topic.
-    pub fn send(&mut self, topic: &str, key: Option<&str>, value: Option<&str>, timestamp: i64) {
+    pub(crate) fn send(&mut self, topic: &str, key: Option<&str>, value: Option<&str>, timestamp: i64) {
         let source = self
             .metastore
             .catalog
@@ -237,7 +237,7 @@ impl Driver {
     }
 
     /// The records of a stream or table: key, value and time as text.
-    pub fn rows(&self, name: &str) -> Vec<String> {
+    pub(crate) fn rows(&self, name: &str) -> Vec<String> {
         let source = &self.metastore.catalog.sources[name];
         let json = crate::format::Format::new(crate::format::FormatKind::Json);
         let shown = |written: &OutputRecord| {

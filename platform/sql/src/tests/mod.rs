@@ -13,4 +13,4 @@ mod replacing;
 mod rng;
 mod translation;
 
-pub use rng::SeededRng;
+pub(crate) use rng::SeededRng;

@@ -1,14 +1,14 @@
 //! [`SeededRng`]: seeded random numbers. `KLAMM_SQL_SEEDS=FROM..TO` runs the tests with other seeds.
 
 /// SplitMix64.
-pub struct SeededRng {
+pub(crate) struct SeededRng {
     seed: u64,
     state: u64,
 }
 
 impl SeededRng {
     /// One generator for each seed: `count` seeds, unless `KLAMM_SQL_SEEDS` names a range.
-    pub fn seeds(count: u64) -> impl Iterator<Item = SeededRng> {
+    pub(crate) fn seeds(count: u64) -> impl Iterator<Item = SeededRng> {
         let seeds = std::env::var("KLAMM_SQL_SEEDS").map_or(0..count, |range| {
             let (from, to) = range.split_once("..").expect("FROM..TO");
             from.parse().unwrap()..to.parse().unwrap()
@@ -17,7 +17,7 @@ impl SeededRng {
     }
 
     /// A number in `[0, end)`.
-    pub fn below(&mut self, end: i64) -> i64 {
+    pub(crate) fn below(&mut self, end: i64) -> i64 {
         klamm_protocol::split_mix(&mut self.state)
             .cast_signed()
             .rem_euclid(end)

@@ -13,7 +13,7 @@ use crate::types::Type;
 ///
 /// # Errors
 /// A message about the value.
-pub fn cast(value: &Value, from: &Type, to: &Type) -> Result<Value, String> {
+pub(crate) fn cast(value: &Value, from: &Type, to: &Type) -> Result<Value, String> {
     if value.is_null() {
         return Ok(Value::Null);
     }
@@ -123,7 +123,7 @@ fn number(value: &Value, to: &Type) -> Result<Value, String> {
 }
 
 /// Converts a value to text, as in CAST to STRING.
-pub fn text(value: &Value, ty: &Type) -> String {
+pub(crate) fn text(value: &Value, ty: &Type) -> String {
     match (value, ty) {
         (Value::Null, _) => "null".to_owned(),
         (Value::Boolean(value), _) => value.to_string(),

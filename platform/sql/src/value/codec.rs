@@ -26,12 +26,12 @@ const STRUCT: u8 = 14;
 const DEPTH_MAX: usize = 64;
 
 /// Encodes a row.
-pub fn encode_row(row: &[Value]) -> Vec<u8> {
+pub(crate) fn encode_row(row: &[Value]) -> Vec<u8> {
     encode_parts(&[], row)
 }
 
 /// Encodes the concatenation of two slices as one row.
-pub fn encode_parts(first: &[Value], second: &[Value]) -> Vec<u8> {
+pub(crate) fn encode_parts(first: &[Value], second: &[Value]) -> Vec<u8> {
     let length = first.len() + second.len();
     let mut out = Vec::with_capacity(16 + length * 8);
     out.push(VERSION);
@@ -44,7 +44,7 @@ pub fn encode_parts(first: &[Value], second: &[Value]) -> Vec<u8> {
 }
 
 /// Decodes a row; `None` if the bytes are invalid.
-pub fn decode_row(bytes: &[u8]) -> Option<Row> {
+pub(crate) fn decode_row(bytes: &[u8]) -> Option<Row> {
     let mut input = bytes;
     if take(&mut input, 1)? != [VERSION] {
         return None;
@@ -56,7 +56,7 @@ pub fn decode_row(bytes: &[u8]) -> Option<Row> {
 /// What a repartition topic carries of a row. It is encoded as a row of two STRUCTs, an ARRAY with a third, and the
 /// window's bounds if there are any, but without copying the rows into such values.
 #[derive(Debug, PartialEq, Eq)]
-pub struct RowChange<R> {
+pub(crate) struct RowChange<R> {
     pub key: Option<R>,
     pub row: Option<R>,
     /// `None` if unknown.
@@ -64,7 +64,7 @@ pub struct RowChange<R> {
     pub window: Option<(i64, i64)>,
 }
 
-pub fn encode_change(change: &RowChange<&[Value]>) -> Vec<u8> {
+pub(crate) fn encode_change(change: &RowChange<&[Value]>) -> Vec<u8> {
     let nested = |out: &mut Vec<u8>, row: Option<&[Value]>| match row {
         Some(row) => {
             out.push(STRUCT);
@@ -94,7 +94,7 @@ pub fn encode_change(change: &RowChange<&[Value]>) -> Vec<u8> {
 }
 
 /// `None` if the bytes are invalid.
-pub fn decode_change(bytes: &[u8]) -> Option<RowChange<Row>> {
+pub(crate) fn decode_change(bytes: &[u8]) -> Option<RowChange<Row>> {
     let nested = |input: &mut &[u8], depth| match take(input, 1)? {
         [0] => Some(None),
         [STRUCT] => values(input, depth).map(Some),

@@ -11,13 +11,13 @@ mod cast;
 mod codec;
 mod number;
 
-pub use cast::{cast, text};
-pub use codec::{RowChange, decode_change, decode_row, encode_change, encode_parts, encode_row};
-pub use number::{decimal_from_double, decimal_from_text, double_text, round_half_up, to_digits};
+pub(crate) use cast::{cast, text};
+pub(crate) use codec::{RowChange, decode_change, decode_row, encode_change, encode_parts, encode_row};
+pub(crate) use number::{decimal_from_double, decimal_from_text, double_text, round_half_up, to_digits};
 
 /// A value. Its type is that of the column or expression; the variants only determine the storage.
 #[derive(Clone, Debug, Default)]
-pub enum Value {
+pub(crate) enum Value {
     #[default]
     Null,
     Boolean(bool),
@@ -40,28 +40,28 @@ pub enum Value {
 }
 
 /// The values of one record, in the order of its columns.
-pub type Row = Vec<Value>;
+pub(crate) type Row = Vec<Value>;
 
 impl Value {
-    pub fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
-    pub fn text(text: impl Into<Arc<str>>) -> Value {
+    pub(crate) fn text(text: impl Into<Arc<str>>) -> Value {
         Value::Text(text.into())
     }
 
-    pub fn decimal(decimal: BigDecimal) -> Value {
+    pub(crate) fn decimal(decimal: BigDecimal) -> Value {
         Value::Decimal(Arc::new(decimal))
     }
 
-    pub fn array(elements: impl IntoIterator<Item = Value>) -> Value {
+    pub(crate) fn array(elements: impl IntoIterator<Item = Value>) -> Value {
         Value::Array(elements.into_iter().collect())
     }
 
     /// Subtracts the size of a value, including nested values, from `budget`. Returns `false` if the budget is too
     /// small.
-    pub fn fits(&self, budget: &mut usize) -> bool {
+    pub(crate) fn fits(&self, budget: &mut usize) -> bool {
         let content = match self {
             Value::Text(text) => text.len(),
             Value::Bytes(bytes) => bytes.len(),
@@ -86,7 +86,7 @@ impl Value {
     }
 
     /// A number as a double; `None` for other values.
-    pub fn as_double(&self) -> Option<f64> {
+    pub(crate) fn as_double(&self) -> Option<f64> {
         use bigdecimal::ToPrimitive;
         match self {
             Value::Integer(number) => Some(f64::from(*number)),
@@ -98,7 +98,7 @@ impl Value {
     }
 
     /// A whole number, a date, a time or a timestamp as 64 bits.
-    pub fn as_i64(&self) -> Option<i64> {
+    pub(crate) fn as_i64(&self) -> Option<i64> {
         match self {
             Value::Integer(number) | Value::Date(number) | Value::Time(number) => Some(i64::from(*number)),
             Value::BigInt(number) | Value::Timestamp(number) => Some(*number),
@@ -106,7 +106,7 @@ impl Value {
         }
     }
 
-    pub fn as_text(&self) -> Option<&str> {
+    pub(crate) fn as_text(&self) -> Option<&str> {
         match self {
             Value::Text(text) => Some(text),
             _ => None,

@@ -8,7 +8,7 @@ use bigdecimal::{BigDecimal, RoundingMode};
 use crate::types::{DecimalDigits, PRECISION_MAX};
 
 /// Formats a double like Java: `1.0`, `1.5E10`, `NaN`.
-pub fn double_text(number: f64) -> String {
+pub(crate) fn double_text(number: f64) -> String {
     if number.is_nan() {
         return "NaN".to_owned();
     }
@@ -26,7 +26,7 @@ pub fn double_text(number: f64) -> String {
 }
 
 /// The decimal with the same digits as a double; `None` for infinity and NaN.
-pub fn decimal_from_double(number: f64) -> Option<BigDecimal> {
+pub(crate) fn decimal_from_double(number: f64) -> Option<BigDecimal> {
     number
         .is_finite()
         .then(|| BigDecimal::from_str(&format!("{number:e}")).ok())?
@@ -34,7 +34,7 @@ pub fn decimal_from_double(number: f64) -> Option<BigDecimal> {
 
 /// Parses a decimal in any form that Java accepts; `None` for other text, or if the number would need very many
 /// digits.
-pub fn decimal_from_text(text: &str) -> Option<BigDecimal> {
+pub(crate) fn decimal_from_text(text: &str) -> Option<BigDecimal> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
     // Parsing takes quadratic time.
     if !plain || text.is_empty() || text.len() > 3 * PRECISION_MAX as usize {
@@ -47,7 +47,7 @@ pub fn decimal_from_text(text: &str) -> Option<BigDecimal> {
 }
 
 /// Rounds to `scale` digits after the point, half away from zero.
-pub fn round_half_up(number: &BigDecimal, scale: u32) -> BigDecimal {
+pub(crate) fn round_half_up(number: &BigDecimal, scale: u32) -> BigDecimal {
     number.with_scale_round(i64::from(scale), RoundingMode::HalfUp)
 }
 
@@ -55,7 +55,7 @@ pub fn round_half_up(number: &BigDecimal, scale: u32) -> BigDecimal {
 ///
 /// # Errors
 /// If it has more digits before the point than the type.
-pub fn to_digits(number: &BigDecimal, digits: DecimalDigits) -> Result<BigDecimal, String> {
+pub(crate) fn to_digits(number: &BigDecimal, digits: DecimalDigits) -> Result<BigDecimal, String> {
     let found = round_half_up(number, digits.scale);
     let (whole, _) = found.as_bigint_and_exponent();
     let limit = BigInt::from(10).pow(digits.precision);

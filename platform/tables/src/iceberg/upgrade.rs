@@ -12,7 +12,10 @@ const COUNTED_FILES_MAX: usize = 200;
 impl IcebergTable {
     /// Reads the counts of some files that lack them from their footers, for the next commit. DuckDB 1.4 finds no nulls
     /// in such a file. `between` is called before each.
-    pub fn count_files(&mut self, between: &mut dyn FnMut() -> Result<(), String>) -> Result<(), String> {
+    pub(crate) fn count_files(
+        &mut self,
+        between: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
         let files = self.manifests.iter().flat_map(|manifest| &manifest.files);
         let uncounted = files.filter(|file| !file.is_deletes && !has_all_counts(&file.metrics));
         for file in uncounted.take(COUNTED_FILES_MAX) {

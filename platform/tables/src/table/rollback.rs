@@ -20,7 +20,7 @@ use crate::rows::Mode;
 impl Table {
     /// Undoes the records from `ends` on, and moves [`Table::progress`] there or further back. The topic has the records from
     /// `starts` on. Returns `false`, and changes nothing, if no snapshot lies between the two. The caller then commits.
-    pub fn roll_back(
+    pub(crate) fn roll_back(
         &mut self,
         ends: &[i64],
         starts: &[i64],

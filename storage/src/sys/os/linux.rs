@@ -10,35 +10,35 @@ use rustix::fs::{AtFlags, CWD, FallocateFlags, OFlags, StatxFlags};
 use rustix::io::Errno;
 
 /// The flag with which reads pass the page cache by.
-pub const UNCACHED: OFlags = OFlags::DIRECT;
+pub(crate) const UNCACHED: OFlags = OFlags::DIRECT;
 /// The advice that reads the pages of a mapping.
-pub const POPULATE: Advice = Advice::PopulateRead;
+pub(crate) const POPULATE: Advice = Advice::PopulateRead;
 /// `STATX_MNT_ID_UNIQUE`, since Linux 6.8. The plain id of a mount is given again after an unmount.
 const UNIQUE_MOUNT_ID: u32 = 0x4000;
 
 /// Makes a file's bytes and length durable.
-pub fn sync_data(file: impl AsFd) -> io::Result<()> {
+pub(crate) fn sync_data(file: impl AsFd) -> io::Result<()> {
     Ok(rustix::fs::fdatasync(file)?)
 }
 
 /// Makes a directory's names durable.
-pub fn sync_dir(directory: impl AsFd) -> io::Result<()> {
+pub(crate) fn sync_dir(directory: impl AsFd) -> io::Result<()> {
     Ok(rustix::fs::fsync(directory)?)
 }
 
 /// Makes everything durable that lies on the file system of `path`.
-pub fn sync_file_system(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(std::fs::File::open(path)?)?)
 }
 
 /// Begins to write a file back, and does not wait. The next sync reports any error.
-pub fn start_sync(file: &OwnedFd) {
+pub(crate) fn start_sync(file: &OwnedFd) {
     // SAFETY: the arguments are numbers and a descriptor that is open during the call.
     unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// Allocates blocks without changing the file's length, if the file system can.
-pub fn reserve(file: &OwnedFd, position: u64, len: u64) -> io::Result<()> {
+pub(crate) fn reserve(file: &OwnedFd, position: u64, len: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, position, len) {
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
@@ -47,7 +47,7 @@ pub fn reserve(file: &OwnedFd, position: u64, len: u64) -> io::Result<()> {
 
 /// Sends bytes of a file to a socket without a copy. Returns how many the socket has taken; `None` if `sendfile` is not
 /// supported here, so that the caller has to write them itself.
-pub fn send_file(
+pub(crate) fn send_file(
     socket: BorrowedFd<'_>,
     file: &OwnedFd,
     mut position: u64,
@@ -62,7 +62,7 @@ pub fn send_file(
 
 /// Lets the kernel copy mapped bytes of a file that is closed. Returns how many it could read. A page that the disk
 /// cannot deliver then fails the call, whereas a plain copy would end the process with SIGBUS.
-pub fn copy_own_memory(from: &[u8], into: &mut [u8]) -> io::Result<usize> {
+pub(crate) fn copy_own_memory(from: &[u8], into: &mut [u8]) -> io::Result<usize> {
     let local = libc::iovec {
         iov_base: into.as_mut_ptr().cast(),
         iov_len: into.len(),
@@ -85,7 +85,7 @@ pub fn copy_own_memory(from: &[u8], into: &mut [u8]) -> io::Result<usize> {
 }
 
 /// An id that changes when the machine restarts, or the file system of `path` is mounted again.
-pub fn mount_id(path: &Path, device: u64) -> Option<String> {
+pub(crate) fn mount_id(path: &Path, device: u64) -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let mount = superblock(device).or_else(|| unique_mount(path))?;
     Some(format!("{}/{mount}", boot.trim()))

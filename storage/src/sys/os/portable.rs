@@ -10,10 +10,10 @@ use std::path::Path;
 use memmap2::Advice;
 use rustix::fs::OFlags;
 
-pub const UNCACHED: OFlags = OFlags::empty();
-pub const POPULATE: Advice = Advice::WillNeed;
+pub(crate) const UNCACHED: OFlags = OFlags::empty();
+pub(crate) const POPULATE: Advice = Advice::WillNeed;
 
-pub fn sync_data(file: impl AsFd) -> io::Result<()> {
+pub(crate) fn sync_data(file: impl AsFd) -> io::Result<()> {
     // On macOS, `fsync` leaves the data in the drive's cache.
     #[cfg(target_vendor = "apple")]
     rustix::fs::fcntl_fullfsync(file)?;
@@ -22,12 +22,12 @@ pub fn sync_data(file: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-pub fn sync_dir(directory: impl AsFd) -> io::Result<()> {
+pub(crate) fn sync_dir(directory: impl AsFd) -> io::Result<()> {
     sync_data(directory)
 }
 
 /// Syncs what lies below `path`. Only the last call has to wait for the drive's cache.
-pub fn sync_file_system(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
     write_back_tree(path)?;
     sync_data(File::open(path)?)
 }
@@ -51,13 +51,13 @@ fn write_back_tree(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fsync(File::open(path)?)?)
 }
 
-pub fn start_sync(_file: &OwnedFd) {}
+pub(crate) fn start_sync(_file: &OwnedFd) {}
 
-pub fn reserve(_file: &OwnedFd, _position: u64, _len: u64) -> io::Result<()> {
+pub(crate) fn reserve(_file: &OwnedFd, _position: u64, _len: u64) -> io::Result<()> {
     Ok(())
 }
 
-pub fn send_file(
+pub(crate) fn send_file(
     _socket: BorrowedFd<'_>,
     _file: &OwnedFd,
     _position: u64,
@@ -66,11 +66,11 @@ pub fn send_file(
     Ok(None)
 }
 
-pub fn copy_own_memory(from: &[u8], into: &mut [u8]) -> io::Result<usize> {
+pub(crate) fn copy_own_memory(from: &[u8], into: &mut [u8]) -> io::Result<usize> {
     into.copy_from_slice(from);
     Ok(from.len())
 }
 
-pub fn mount_id(_path: &Path, _device: u64) -> Option<String> {
+pub(crate) fn mount_id(_path: &Path, _device: u64) -> Option<String> {
     None
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::Uuid;
 
 /// A partition that a group consumes.
-pub type TopicIdPartition = (Uuid, i32);
+pub(crate) type TopicIdPartition = (Uuid, i32);
 
 /// The group's state, as members know it from responses.
 #[derive(Default)]

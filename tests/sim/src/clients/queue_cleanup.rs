@@ -18,11 +18,11 @@ pub(crate) struct QueueCleanup {
 }
 
 impl QueueCleanup {
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self.compacts || self.expires
     }
 
-    pub fn topic_settings(self) -> Vec<(&'static str, String)> {
+    pub(crate) fn topic_settings(self) -> Vec<(&'static str, String)> {
         let mut settings = vec![("min.insync.replicas", "2".to_owned())];
         if self.any() {
             settings.push(("segment.ms", "300".to_owned()));
@@ -40,7 +40,7 @@ impl QueueCleanup {
 
     /// The offsets of a partition's records that no replica can have removed, if retention has ended at this time. Each
     /// replica cleans up on its own, so an earlier leader may have lacked records that the present one has.
-    pub fn lasting(self, records: &[(i64, Record)], retention_ended_ms: i64) -> BTreeSet<i64> {
+    pub(crate) fn lasting(self, records: &[(i64, Record)], retention_ended_ms: i64) -> BTreeSet<i64> {
         let oldest_ms = retention_ended_ms + METADATA_LAG_MS - RETENTION_MS;
         let mut later_keys = BTreeSet::new();
         let lasting = records.iter().rev().filter(|(_, record)| {

@@ -20,16 +20,16 @@ pub struct TopicInfo {
 }
 
 /// The prefix of topics that are repeatedly deleted and created.
-pub const CHURN: &str = "churn-";
+pub(crate) const CHURN: &str = "churn-";
 
 /// ListOffsets: the start of a log.
-pub const EARLIEST: i64 = -2;
+pub(crate) const EARLIEST: i64 = -2;
 
 /// ListOffsets: the end of a log.
-pub const LATEST: i64 = -1;
+pub(crate) const LATEST: i64 = -1;
 
 /// The start or end of a log; `None` if it is not available yet.
-pub async fn find_offset(
+pub(crate) async fn find_offset(
     client: &mut Client,
     topic: &TopicInfo,
     partition: i32,
@@ -60,7 +60,7 @@ pub async fn find_offset(
 }
 
 /// Requests all topics, and reports them to the checker.
-pub async fn all_topics(client: &mut Client) -> Result<Vec<TopicInfo>, Lost> {
+pub(crate) async fn all_topics(client: &mut Client) -> Result<Vec<TopicInfo>, Lost> {
     let (owed, deleted) = client.shared().borrow().checker.metadata_owed();
     let everything = MetadataRequest {
         topics: None,

@@ -37,7 +37,7 @@ fn copy_of(bucket: &MemoryBucket) -> Arc<MemoryBucket> {
 
 impl Losses {
     /// Removes a manifest, a pack, or an object of a tier. Returns its name.
-    pub fn lose_one(&mut self, bucket: &MemoryBucket, random: &mut Random) -> Option<String> {
+    pub(crate) fn lose_one(&mut self, bucket: &MemoryBucket, random: &mut Random) -> Option<String> {
         let objects = &mut bucket.contents().objects;
         let name = objects.keys().nth(random.below(objects.len() + 1))?.clone();
         self.objects.extend(objects.remove_entry(&name));
@@ -46,7 +46,7 @@ impl Losses {
     }
 
     /// An operator puts back the objects of tiered topics, which no backup can replace.
-    pub fn put_back_tiers(&mut self, bucket: &MemoryBucket) {
+    pub(crate) fn put_back_tiers(&mut self, bucket: &MemoryBucket) {
         let is_tier =
             |name: &String, _: &mut Bytes| !name.starts_with("backups/") && !name.contains("/backup/");
         bucket
@@ -56,7 +56,7 @@ impl Losses {
     }
 
     /// The bucket as if nothing but manifests had been lost. What it lacks, a cluster has deleted.
-    pub fn undone(&self, bucket: &MemoryBucket) -> Arc<MemoryBucket> {
+    pub(crate) fn undone(&self, bucket: &MemoryBucket) -> Arc<MemoryBucket> {
         let (copy, mut lost) = (copy_of(bucket), self.objects.clone());
         lost.retain(|name, _| !name.starts_with("backups/"));
         copy.contents().objects.extend(lost);

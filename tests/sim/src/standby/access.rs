@@ -58,17 +58,17 @@ pub(super) struct SiteState {
 }
 
 impl SiteState {
-    pub fn last_journal(&self) -> LinkJournal {
+    pub(crate) fn last_journal(&self) -> LinkJournal {
         self.journal.clone().unwrap_or_default()
     }
 
     /// Its generation, while a drill runs.
-    pub fn drill_generation(&self) -> Option<u64> {
+    pub(crate) fn drill_generation(&self) -> Option<u64> {
         let journal = self.journal.as_ref()?;
         journal.has_drill().then_some(journal.state.generation)
     }
 
-    pub fn of(hosts: Range<HostId>) -> SiteState {
+    pub(crate) fn of(hosts: Range<HostId>) -> SiteState {
         SiteState {
             hosts,
             ..SiteState::default()
@@ -79,7 +79,7 @@ impl SiteState {
 impl Sites {
     /// Checks that this audit of a new primary has found all that the old one had acknowledged before `kept_ms`. Its
     /// input reaches at least `input_end`. Returns the number of those input records.
-    pub fn check_kept(
+    pub(crate) fn check_kept(
         &self,
         primary: usize,
         audit: usize,
@@ -125,7 +125,7 @@ pub(super) struct SimAccess {
 
 impl SimAccess {
     /// Connections with the client id of a link.
-    pub fn new(client: Client, sites: Rc<RefCell<Sites>>, index: usize) -> SimAccess {
+    pub(crate) fn new(client: Client, sites: Rc<RefCell<Sites>>, index: usize) -> SimAccess {
         SimAccess {
             client,
             sites,
@@ -139,7 +139,7 @@ impl SimAccess {
     }
 
     /// The same program's connections to the other cluster.
-    pub fn peer(&self) -> SimAccess {
+    pub(crate) fn peer(&self) -> SimAccess {
         SimAccess {
             is_far: true,
             ..SimAccess::new(
@@ -150,32 +150,32 @@ impl SimAccess {
         }
     }
 
-    pub fn into_application(self) -> SimAccess {
+    pub(crate) fn into_application(self) -> SimAccess {
         SimAccess {
             client_id: RefCell::new("bank".into()),
             ..self
         }
     }
 
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
-    pub fn note(&self, what: std::fmt::Arguments<'_>) {
+    pub(crate) fn note(&self, what: std::fmt::Arguments<'_>) {
         self.client.note(what);
     }
 
-    pub fn site<T>(&self, use_it: impl FnOnce(&mut SiteState) -> T) -> T {
+    pub(crate) fn site<T>(&self, use_it: impl FnOnce(&mut SiteState) -> T) -> T {
         use_it(&mut self.sites.borrow_mut().all[self.index])
     }
 
-    pub fn set_client_id(&self, client_id: Str) {
+    pub(crate) fn set_client_id(&self, client_id: Str) {
         if self.client_id.replace(client_id.clone()) != client_id {
             self.close_idle();
         }
     }
 
-    pub fn expect_source(&self, expected: ExpectedSource) {
+    pub(crate) fn expect_source(&self, expected: ExpectedSource) {
         self.expected.replace(Some(expected));
         self.close_idle();
     }
@@ -189,12 +189,12 @@ impl SimAccess {
     }
 
     /// The simulated time, which never goes back.
-    pub fn elapsed_ms(&self) -> u64 {
+    pub(crate) fn elapsed_ms(&self) -> u64 {
         self.client.shared().borrow().now_us / 1_000
     }
 
     /// Audits a record of the journal, and notes it.
-    pub fn saw(&self, journal: &LinkJournal) {
+    pub(crate) fn saw(&self, journal: &LinkJournal) {
         let before = self.site(|site| site.last_journal());
         if before.end < journal.end {
             let gone_back_ms = self.sites.borrow().all[1 - self.index].gone_back_ms;
@@ -218,7 +218,7 @@ impl SimAccess {
     }
 
     /// The leader of a topic's first partition, by the last metadata if that has one.
-    pub async fn leader(&self, topic: &str) -> Result<i32, LinkError> {
+    pub(crate) async fn leader(&self, topic: &str) -> Result<i32, LinkError> {
         let find = |metadata: &Metadata| metadata.leader(topic, 0);
         let known = find(&self.metadata.borrow());
         let leader = match known {
@@ -229,7 +229,7 @@ impl SimAccess {
     }
 
     /// Makes the next request look for leaders again.
-    pub fn forget_leaders(&self) {
+    pub(crate) fn forget_leaders(&self) {
         self.metadata.take();
     }
 

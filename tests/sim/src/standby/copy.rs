@@ -210,7 +210,7 @@ pub(super) struct SimCopy<'a> {
 }
 
 impl<'a> SimCopy<'a> {
-    pub fn new(own: &'a SimAccess, peer: &'a SimAccess, state: &LinkState) -> SimCopy<'a> {
+    pub(crate) fn new(own: &'a SimAccess, peer: &'a SimAccess, state: &LinkState) -> SimCopy<'a> {
         let mut planner = CopyPlanner::default();
         planner.source_generation = state.peer_generation;
         SimCopy {

@@ -28,7 +28,7 @@ struct BrokerReports {
     old_clients: BTreeMap<i32, OldClients>,
 }
 
-pub async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
+pub(crate) async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     let mut unseen = Unseen::default();
     // A request that waits for a controller would hold up the others on its connection.
     let for_quorum = Admin::new(admin.cluster().sibling());

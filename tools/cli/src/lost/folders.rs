@@ -10,7 +10,7 @@ const LOSSES_DIR: &str = "klamm-lost";
 
 /// The folder of one loss, or a copy of a partition's folder.
 #[derive(Debug)]
-pub struct LossFolder {
+pub(crate) struct LossFolder {
     pub path: PathBuf,
     pub topic: String,
     pub partition: i32,
@@ -55,14 +55,14 @@ impl LossFolder {
         LossFolder { segments, ..self }
     }
 
-    pub fn size_bytes(&self) -> io::Result<u64> {
+    pub(crate) fn size_bytes(&self) -> io::Result<u64> {
         let sizes = self.segments.iter().map(|segment| Ok(segment.metadata()?.len()));
         sizes.sum()
     }
 }
 
 /// The losses in a log directory or its `klamm-lost`, or the one folder that `dir` is.
-pub fn find_losses(dir: &Path) -> io::Result<Vec<LossFolder>> {
+pub(crate) fn find_losses(dir: &Path) -> io::Result<Vec<LossFolder>> {
     // A log directory such as `data-1` has the name of a partition, but no segments.
     let segments = segments_in(dir)?;
     if let Some(folder) = LossFolder::from_name(dir)

@@ -17,7 +17,7 @@ use crate::Failure;
 type TransactionMarkers = BTreeMap<(i64, i64), bool>;
 
 #[derive(Default)]
-pub struct LossReader {
+pub(crate) struct LossReader {
     /// Whether it returns the records of transactions without a marker.
     includes_open: bool,
     /// The first offsets and checksums of the batches that earlier folders of this partition have given whole.
@@ -33,7 +33,7 @@ pub struct LossReader {
 impl LossReader {
     /// Passes each record to `visit`, once if several replicas have set it aside. The folders are of one topic, and ordered
     /// by partition.
-    pub async fn read_all(
+    pub(crate) async fn read_all(
         folders: &[LossFolder],
         includes_open: bool,
         mut visit: impl AsyncFnMut(ConsumedRecord) -> Result<(), Failure>,
@@ -143,7 +143,7 @@ fn markers_in(folder: &LossFolder) -> TransactionMarkers {
 }
 
 /// The batches of a segment. They go on after a wrong checksum, and end after a header that cannot be read.
-pub fn batches_in(segment: &Path) -> impl Iterator<Item = io::Result<Batch>> {
+pub(crate) fn batches_in(segment: &Path) -> impl Iterator<Item = io::Result<Batch>> {
     let mut rest = Some(File::open(segment).map(BufReader::new));
     std::iter::from_fn(move || {
         let batch = rest.take()?.and_then(|mut file| {

@@ -27,7 +27,7 @@ type StartOffsets = BTreeMap<i32, i64>;
 
 /// The options for the history of mirrors.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct HistoryArgs {
+pub(crate) struct HistoryArgs {
     /// Where new mirrors begin: earliest (the default), latest, a time such as 2026-03-01T00:00Z, or how long ago, such as 7d.
     /// Compacted topics are always copied whole.
     #[arg(long, value_name = "POSITION", value_parser = position, requires = "from")]
@@ -54,7 +54,7 @@ fn position(text: &str) -> Result<TimeSpec, String> {
 }
 
 impl HistoryArgs {
-    pub fn start_time_ms(self) -> Option<i64> {
+    pub(crate) fn start_time_ms(self) -> Option<i64> {
         match self.start_from {
             Some(TimeSpec::Since(ms)) => Some(ms),
             _ => None,
@@ -65,7 +65,7 @@ impl HistoryArgs {
     ///
     /// # Errors
     /// If a cluster does not respond, or the options cannot be stored. No mirror may be copied then.
-    pub async fn apply(self, topics: &Topics, state: &MirrorState) -> Result<MirrorBounds, Failure> {
+    pub(crate) async fn apply(self, topics: &Topics, state: &MirrorState) -> Result<MirrorBounds, Failure> {
         let mut starts = BTreeMap::new();
         let mut undecided = BTreeSet::new();
         for (name, mirror) in &topics.mirrors {

@@ -143,7 +143,7 @@ impl CopyGaps {
 /// # Errors
 /// If a cluster refuses the login, or the switch is not safe or not possible. If a signal stops the switch, or stops the
 /// copy while a mirror differs from its source, or while schemas, ACLs or quotas cannot be copied.
-pub async fn run(arguments: Mirror) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Mirror) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()?;
     let (is_switch, is_once) = (arguments.switch, arguments.no_topics || arguments.dry_run);
     let gaps = CopyGaps::default();

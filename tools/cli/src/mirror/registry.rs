@@ -17,7 +17,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 5;
 
 /// The copy of a registry.
-pub struct RegistryCopy {
+pub(crate) struct RegistryCopy {
     #[cfg(feature = "registry")]
     import: klamm_registry::RegistryImport,
     #[cfg(feature = "registry")]
@@ -26,7 +26,7 @@ pub struct RegistryCopy {
 
 impl RegistryCopy {
     /// Copies for ever, and keeps `problems` up to date.
-    pub async fn follow(&mut self, problems: &RefCell<Vec<String>>) -> Infallible {
+    pub(crate) async fn follow(&mut self, problems: &RefCell<Vec<String>>) -> Infallible {
         let mut printed = PrintedProblems::default();
         loop {
             let began = Instant::now();
@@ -44,7 +44,11 @@ impl RegistryCopy {
 #[cfg(feature = "registry")]
 impl RegistryCopy {
     /// The file of `source_access` has the registry's login.
-    pub fn new(url: &str, source_access: &Access, destination: &Cluster) -> Result<RegistryCopy, Failure> {
+    pub(crate) fn new(
+        url: &str,
+        source_access: &Access,
+        destination: &Cluster,
+    ) -> Result<RegistryCopy, Failure> {
         let file = source_access.command_config.as_deref();
         let settings = file
             .map(crate::options::client_settings)
@@ -59,7 +63,7 @@ impl RegistryCopy {
         })
     }
 
-    pub async fn copy(&mut self, is_dry_run: bool) -> RegistryReport {
+    pub(crate) async fn copy(&mut self, is_dry_run: bool) -> RegistryReport {
         match self.try_copy(is_dry_run).await {
             Ok(report) => report,
             Err(problem) => RegistryReport {
@@ -94,13 +98,17 @@ impl RegistryCopy {
 
 #[cfg(not(feature = "registry"))]
 impl RegistryCopy {
-    pub fn new(_url: &str, _source_access: &Access, _destination: &Cluster) -> Result<RegistryCopy, Failure> {
+    pub(crate) fn new(
+        _url: &str,
+        _source_access: &Access,
+        _destination: &Cluster,
+    ) -> Result<RegistryCopy, Failure> {
         Err(Failure::Message(
             "--from-registry needs a build with the feature `registry`".to_owned(),
         ))
     }
 
-    pub async fn copy(&mut self, _is_dry_run: bool) -> RegistryReport {
+    pub(crate) async fn copy(&mut self, _is_dry_run: bool) -> RegistryReport {
         unreachable!("`new` has failed")
     }
 }

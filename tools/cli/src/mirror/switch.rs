@@ -30,7 +30,7 @@ const BROKER_METRICS: [&str; 3] = [
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens mirrors for producers. `ends` are those of their sources, if they are known.
-pub async fn open_all(
+pub(crate) async fn open_all(
     destination: &Admin,
     state: &MirrorState,
     mirrors: &BTreeMap<Str, Uuid>,

@@ -29,7 +29,7 @@ const RECORD_BYTES_MAX: usize = 1 << 30;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes records to one topic. Those of a partition keep their order.
-pub struct TopicProducer {
+pub(crate) struct TopicProducer {
     topic: Str,
     limit: BatchLimit,
     shared_batches: Producer,
@@ -38,13 +38,13 @@ pub struct TopicProducer {
 }
 
 /// A record that was accepted for sending.
-pub enum SentRecord {
+pub(crate) enum SentRecord {
     Pending(Delivery),
     Acknowledged,
 }
 
 /// Why a record was not sent.
-pub enum SendError {
+pub(crate) enum SendError {
     /// The topic does not take a record of this size. [`TopicProducer::size_problem`] explains it.
     TooLarge,
     /// The topic lacks the record's partition.
@@ -54,7 +54,7 @@ pub enum SendError {
 
 impl TopicProducer {
     /// Reads the topic's limit. The first record creates the topic, if the broker allows that.
-    pub async fn start(cluster: &Cluster, topic: &str, compression: Compression) -> TopicProducer {
+    pub(crate) async fn start(cluster: &Cluster, topic: &str, compression: Compression) -> TopicProducer {
         let limit = BatchLimit::read(cluster, topic, compression).await;
         let start = |buffer_bytes| {
             let options = ProducerOptions {
@@ -78,13 +78,13 @@ impl TopicProducer {
     }
 
     /// A record whose key, value and headers have more bytes than this is refused without asking the broker.
-    pub fn record_bytes_max(&self) -> usize {
+    pub(crate) fn record_bytes_max(&self) -> usize {
         self.limit.record_bytes_max()
     }
 
     /// Sends a record. For a large one, this waits for the acknowledgement, so that no later record is written if the
     /// broker refuses it.
-    pub async fn send(&self, record: ProducerRecord) -> Result<SentRecord, SendError> {
+    pub(crate) async fn send(&self, record: ProducerRecord) -> Result<SentRecord, SendError> {
         if BatchHeader::SIZE + record.size_bytes() <= self.limit.shared_batch_bytes() {
             return Ok(SentRecord::Pending(self.shared_batches.send(record).await?));
         }
@@ -111,12 +111,12 @@ impl TopicProducer {
     }
 
     /// Waits until no record is in flight. Each [`SentRecord`] has its own result.
-    pub async fn flush(&self) -> Result<(), Error> {
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
         self.shared_batches.flush().await
     }
 
     /// Explains [`SendError::TooLarge`], as the end of a sentence about the record, with advice on a second line.
-    pub fn size_problem(&self) -> String {
+    pub(crate) fn size_problem(&self) -> String {
         let topic = &self.topic;
         let advice = match self.limit.topic_exists {
             true => format!("raise it: `klamm config set --topic {topic} max.message.bytes=BYTES`"),
@@ -141,7 +141,7 @@ impl TopicProducer {
 
 impl SentRecord {
     /// Waits until every in-sync replica has the record.
-    pub async fn written(self) -> Result<(), Error> {
+    pub(crate) async fn written(self) -> Result<(), Error> {
         match self {
             SentRecord::Pending(delivery) => delivery.written().await.map(drop),
             SentRecord::Acknowledged => Ok(()),
@@ -169,7 +169,7 @@ fn content_bytes(record: &ProducerRecord) -> usize {
 }
 
 /// The largest batch of several records for a topic, in bytes before compression.
-pub async fn batch_bytes(cluster: &Cluster, topic: &str, compression: Compression) -> usize {
+pub(crate) async fn batch_bytes(cluster: &Cluster, topic: &str, compression: Compression) -> usize {
     BatchLimit::read(cluster, topic, compression)
         .await
         .shared_batch_bytes()

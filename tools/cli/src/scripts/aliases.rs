@@ -97,7 +97,7 @@ fn options_of(name: &str) -> &'static [(&'static str, OptionHandling)] {
 ///
 /// # Errors
 /// The first option that is refused.
-pub fn normalize(
+pub(crate) fn normalize(
     script: &clap::Command,
     mut arguments: impl Iterator<Item = OsString>,
 ) -> Result<Vec<OsString>, String> {

@@ -13,7 +13,7 @@ use super::server::{JAVA_START, PAUSE, Server};
 use crate::Failure;
 
 #[derive(Debug, Subcommand)]
-pub enum ClusterCommand {
+pub(crate) enum ClusterCommand {
     /// Show the cluster's id.
     ClusterId(Server),
     /// Show the active brokers.
@@ -21,7 +21,7 @@ pub enum ClusterCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum CubCommand {
+pub(crate) enum CubCommand {
     /// Wait until a cluster has enough brokers.
     KafkaReady {
         #[command(flatten)]
@@ -44,7 +44,7 @@ pub enum CubCommand {
 
 impl ClusterCommand {
     /// Runs `kafka-cluster`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let (ClusterCommand::ClusterId(server) | ClusterCommand::ListEndpoints(server)) = &self;
         let cluster = server.admin().await?.describe_cluster().await?;
         if matches!(self, ClusterCommand::ClusterId(_)) {
@@ -74,7 +74,7 @@ impl ClusterCommand {
 
 impl CubCommand {
     /// Runs `cub`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             CubCommand::KafkaReady {
                 server,
@@ -105,7 +105,7 @@ impl CubCommand {
 /// Runs `kafka-broker-api-versions`.
 ///
 /// A broker that does not respond is no failure: a health check may run where an advertised address leads nowhere.
-pub async fn api_versions(server: &Server) -> Result<(), Failure> {
+pub(crate) async fn api_versions(server: &Server) -> Result<(), Failure> {
     let admin = server.wait_for(1, JAVA_START, &server.settings(&[])?).await?;
     let request = ApiVersionsRequest {
         client_software_name: "klamm".into(),

@@ -43,7 +43,7 @@ const QUOTA_TYPES: [(&str, &str, &str); 3] = [
 #[command(group = ArgGroup::new("change").multiple(true).args(["add_config", "add_config_file", "delete_config"]))]
 #[command(group = ArgGroup::new("named").multiple(true).conflicts_with_all(["entity_type", "entity_name"])
     .args(["topic", "broker", "broker_logger", "group", "client_metrics", "user", "client", "ip"]))]
-pub struct Configs {
+pub(crate) struct Configs {
     #[command(flatten)]
     server: Server,
     /// Show configurations.
@@ -101,7 +101,7 @@ type EntityComponent<'a> = (&'a str, Option<&'a str>);
 
 impl Configs {
     /// Runs `kafka-configs`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let parts = self.entity()?;
         let added = self.add_config.as_deref().map(pairs).transpose()?;
         let added = Properties::read(self.add_config_file.as_deref(), &added.unwrap_or_default())?;

@@ -26,7 +26,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = ArgGroup::new("topics").required(true).args(["topic", "include"]))]
-pub struct ConsoleConsumer {
+pub(crate) struct ConsoleConsumer {
     #[command(flatten)]
     server: Server,
     /// A client property; may be repeated.
@@ -85,7 +85,7 @@ pub struct ConsoleConsumer {
 
 impl ConsoleConsumer {
     /// Runs `kafka-console-consumer`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let formatter = self.formatter()?;
         let pattern = self.include.as_deref().map(pattern::whole).transpose()?;
         let mut settings = self.server.settings(&self.command_property)?;

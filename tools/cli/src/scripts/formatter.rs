@@ -44,7 +44,7 @@ enum Deserializer {
     Double,
 }
 
-pub struct Formatter {
+pub(crate) struct Formatter {
     columns: Vec<Column>,
     between_columns: String,
     after_line: String,
@@ -56,7 +56,7 @@ pub struct Formatter {
 }
 
 impl Formatter {
-    pub fn new(properties: &Properties) -> Result<Formatter, Failure> {
+    pub(crate) fn new(properties: &Properties) -> Result<Formatter, Failure> {
         if let Some(name) = ["print.epoch", "print.delivery"]
             .into_iter()
             .find(|name| properties.flag(name) == Some(true))
@@ -90,12 +90,12 @@ impl Formatter {
         })
     }
 
-    pub fn shows_timestamps(&self) -> bool {
+    pub(crate) fn shows_timestamps(&self) -> bool {
         self.columns.contains(&Column::Timestamp)
     }
 
     /// The text of a record whose timestamp has this type, or why its deserializer cannot read it.
-    pub fn line(&self, record: &ConsumedRecord, timestamp_type: &str) -> Result<Vec<u8>, String> {
+    pub(crate) fn line(&self, record: &ConsumedRecord, timestamp_type: &str) -> Result<Vec<u8>, String> {
         let text = |deserializer: Deserializer, bytes: Option<&[u8]>| match bytes {
             Some(bytes) => deserializer.text(bytes),
             None => Ok(self.null.clone().into_bytes()),

@@ -45,7 +45,7 @@ const STATES: [&str; 7] = [
 #[command(group = ArgGroup::new("target")
     .args(["to_earliest", "to_latest", "to_current", "to_offset", "to_datetime", "by_duration", "shift_by", "from_file"]))]
 #[command(group = ArgGroup::new("scope").multiple(true).args(["topic", "all_topics", "from_file"]))]
-pub struct Groups {
+pub(crate) struct Groups {
     #[command(flatten)]
     server: Server,
     /// List groups.
@@ -127,7 +127,7 @@ pub struct Groups {
 
 impl Groups {
     /// Runs `kafka-consumer-groups`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let admin = self.server.admin().await?;
         if self.list {
             return self.list(&admin).await;

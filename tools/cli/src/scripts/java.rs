@@ -1,13 +1,13 @@
 //! Lists and numbers as Java writes them.
 
 /// The elements with this text between them.
-pub fn joined(elements: impl IntoIterator<Item = impl ToString>, between: &str) -> String {
+pub(crate) fn joined(elements: impl IntoIterator<Item = impl ToString>, between: &str) -> String {
     let texts: Vec<String> = elements.into_iter().map(|each| each.to_string()).collect();
     texts.join(between)
 }
 
 /// A number as Java's `Double.toString` writes it.
-pub fn java_double(number: f64) -> String {
+pub(crate) fn java_double(number: f64) -> String {
     if number.is_infinite() {
         return number.to_string().replace("inf", "Infinity");
     }

@@ -12,7 +12,7 @@ use crate::{Failure, assignment, produce};
 
 /// Arguments of `kafka-console-producer`.
 #[derive(Debug, clap::Args)]
-pub struct ConsoleProducer {
+pub(crate) struct ConsoleProducer {
     #[command(flatten)]
     server: Server,
     /// A client property; may be repeated.
@@ -35,7 +35,7 @@ pub struct ConsoleProducer {
 
 impl ConsoleProducer {
     /// Runs `kafka-console-producer`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let reader = Reader::new(&Properties::read(
             self.reader_config.as_deref(),
             &self.reader_property,

@@ -15,14 +15,14 @@ use crate::Failure;
 use crate::options::{connect_with, secure_dialer};
 
 /// Kafka's `default.api.timeout.ms`. Compose files start a script beside its broker, and count on this wait.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// About the time that Java takes to start. Compose files rely on this delay where a script sends its request only
 /// once.
-pub const JAVA_START: Duration = Duration::from_secs(3);
+pub(crate) const JAVA_START: Duration = Duration::from_secs(3);
 
 /// The time between two tries.
-pub const PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Settings of Java's clients that decide which records go where. The other unknown ones only tune them.
 const REFUSED: [&str; 4] = [
@@ -34,27 +34,27 @@ const REFUSED: [&str; 4] = [
 
 /// Properties by name.
 #[derive(Default)]
-pub struct Properties(pub BTreeMap<String, String>);
+pub(crate) struct Properties(pub BTreeMap<String, String>);
 
 impl Properties {
     /// Those of a file, and those of the command line, which win.
-    pub fn read(file: Option<&Path>, typed: &[(String, String)]) -> Result<Properties, Failure> {
+    pub(crate) fn read(file: Option<&Path>, typed: &[(String, String)]) -> Result<Properties, Failure> {
         let read = file.map(properties::read).transpose().map_err(Failure::Message)?;
         let read = read.into_iter().flatten().map(|set| (set.name, set.value));
         Ok(Properties(read.chain(typed.iter().cloned()).collect_map()))
     }
 
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
     /// As in Java, any text but `true` is false.
-    pub fn flag(&self, name: &str) -> Option<bool> {
+    pub(crate) fn flag(&self, name: &str) -> Option<bool> {
         Some(self.text(name)?.trim().eq_ignore_ascii_case("true"))
     }
 
     /// Warns of the properties that are not among these names, which the originals ignore in silence.
-    pub fn warn_of_others(&self, known: &[&str]) {
+    pub(crate) fn warn_of_others(&self, known: &[&str]) {
         for name in self.0.keys().filter(|name| !known.contains(&name.as_str())) {
             eprintln!(
                 "klamm: the property {name} is ignored; there are {}",
@@ -65,7 +65,7 @@ impl Properties {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Server {
+pub(crate) struct Server {
     /// HOST:PORT of a broker, or a comma-separated list.
     #[arg(long, short, value_name = "HOST:PORT")]
     bootstrap_server: String,
@@ -76,17 +76,17 @@ pub struct Server {
 
 impl Server {
     /// The client's settings, with those of the command line.
-    pub fn settings(&self, typed: &[(String, String)]) -> Result<Properties, Failure> {
+    pub(crate) fn settings(&self, typed: &[(String, String)]) -> Result<Properties, Failure> {
         Properties::read(self.command_config.as_deref(), typed)
     }
 
     /// Connects once the cluster responds.
-    pub async fn admin(&self) -> Result<Admin, Failure> {
+    pub(crate) async fn admin(&self) -> Result<Admin, Failure> {
         self.wait_for(1, TIMEOUT, &self.settings(&[])?).await
     }
 
     /// Connects for a producer or consumer, with this client id unless the settings have one.
-    pub async fn client(&self, id: &str, settings: &mut Properties) -> Result<Admin, Failure> {
+    pub(crate) async fn client(&self, id: &str, settings: &mut Properties) -> Result<Admin, Failure> {
         let is_set = |name: &&str| {
             settings
                 .text(name)
@@ -105,7 +105,7 @@ impl Server {
     }
 
     /// Connects once the cluster responds and has this many brokers.
-    pub async fn wait_for(
+    pub(crate) async fn wait_for(
         &self,
         brokers: usize,
         timeout: Duration,

@@ -19,7 +19,7 @@ use crate::{Failure, assignment};
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = ArgGroup::new("action").required(true).args(["list", "describe", "create", "alter", "delete"]))]
-pub struct Topics {
+pub(crate) struct Topics {
     #[command(flatten)]
     server: Server,
     /// List topics.
@@ -80,7 +80,7 @@ pub struct Topics {
 
 impl Topics {
     /// Runs `kafka-topics`.
-    pub async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let ended = self.act().await;
         // Scripts look for words such as "already exists" on standard output.
         if let Err(Failure::Cluster(error)) = &ended {

@@ -36,7 +36,7 @@ const NEW_CUT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Arguments of `klamm standby create`.
 #[derive(Debug, clap::Args)]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// The primary: HOST:PORT of a broker, or a comma-separated list.
     #[arg(long, value_name = "HOST:PORT")]
     from: String,
@@ -143,7 +143,7 @@ async fn check_empty(admin: &Admin, primary_id: &str, selection: &TopicSelection
 }
 
 /// Makes the cluster a standby. If it has a link to that cluster already, replaces only the addresses, logins and excluded topics.
-pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Failure> {
+pub(crate) async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Failure> {
     let access = Access {
         command_config: arguments.from_config.clone(),
     };
@@ -330,7 +330,7 @@ async fn try_way_back(back: ClusterEndpoint) {
 }
 
 /// Removes the cluster's link, and makes it writable.
-pub async fn remove(own: &ClientAccess, discards_cut: bool, execute: bool) -> Result<(), Failure> {
+pub(crate) async fn remove(own: &ClientAccess, discards_cut: bool, execute: bool) -> Result<(), Failure> {
     let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     match journal.as_ref().map(|journal| &journal.state.phase) {
         None if !role.has_link && !role.is_standby && role.peer_id.is_none() => {

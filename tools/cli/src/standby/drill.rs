@@ -17,14 +17,14 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Subcommand)]
-pub enum DrillAction {
+pub(crate) enum DrillAction {
     /// Open the standby at its latest recovery point for test clients. It copies nothing until the drill ends.
     Start(ExecuteArgs),
     /// Discard what the test clients have written, and follow the primary again.
     End(ExecuteArgs),
 }
 
-pub async fn run_action(own: &ClientAccess, action: DrillAction) -> Result<(), Failure> {
+pub(crate) async fn run_action(own: &ClientAccess, action: DrillAction) -> Result<(), Failure> {
     let journal = link_journal(own).await?;
     if journal.state.phase.is_primary() {
         return Err(Failure::Message(
@@ -38,7 +38,7 @@ pub async fn run_action(own: &ClientAccess, action: DrillAction) -> Result<(), F
 }
 
 /// Fails during a drill, for the commands that need mirrors.
-pub async fn check_no_drill(own: &ClientAccess) -> Result<(), Failure> {
+pub(crate) async fn check_no_drill(own: &ClientAccess) -> Result<(), Failure> {
     let journal = LinkJournal::read(own).await?;
     match journal.is_some_and(|journal| journal.has_drill() && journal.state.cluster_id == own.cluster_id) {
         true => Err(Failure::Message(

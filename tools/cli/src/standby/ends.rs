@@ -13,9 +13,9 @@ use super::status::link_journal;
 use crate::{Failure, Format, Table};
 
 /// The end of each partition, by topic.
-pub type LogEnds = BTreeMap<String, Vec<i64>>;
+pub(crate) type LogEnds = BTreeMap<String, Vec<i64>>;
 
-pub fn ends_table(ends: &LogEnds) -> Table {
+pub(crate) fn ends_table(ends: &LogEnds) -> Table {
     let mut table = Table::new(&["topic", "partition", "end_offset"]);
     for (topic, ends) in ends {
         for (partition, end) in ends.iter().enumerate() {
@@ -26,7 +26,7 @@ pub fn ends_table(ends: &LogEnds) -> Table {
 }
 
 /// The ends of a failover, which the topics keep in their settings.
-pub async fn failover_ends(own: &ClientAccess, generation: u64) -> Result<LogEnds, Failure> {
+pub(crate) async fn failover_ends(own: &ClientAccess, generation: u64) -> Result<LogEnds, Failure> {
     let admin = Admin::new(own.cluster().await?);
     let topics = admin.topics().await?;
     let mut ends = LogEnds::new();
@@ -49,7 +49,7 @@ fn rewound_ends(rewind: &str, generation: u64, topic_id: Uuid) -> Option<Vec<i64
         .collect()
 }
 
-pub async fn show_ends(own: &ClientAccess, format: Format) -> Result<(), Failure> {
+pub(crate) async fn show_ends(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     let state = link_journal(own).await?.state.clone();
     if !state.phase.is_primary() || state.generation == 0 {
         let reason = "no failover has made this cluster the primary. `klamm standby failover` shows the ends of the next one";

@@ -71,7 +71,7 @@ async fn standby_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
 }
 
 /// Waits until the standby has all that the primary has acknowledged so far: a cut, and its users, ACLs, quotas and settings.
-pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
+pub(crate) async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
     let began = Instant::now();
     await_demotion(own, timeout).await?;
     let since_ms = link_time(own, timeout.saturating_sub(began.elapsed())).await?;
@@ -155,7 +155,7 @@ async fn await_catching_up(own: &ClientAccess, timeout: Duration) {
     }
 }
 
-pub fn absent_partitions(absent: &AbsentTopics) -> Option<String> {
+pub(crate) fn absent_partitions(absent: &AbsentTopics) -> Option<String> {
     let names = (absent.iter()).flat_map(|(name, topic)| {
         topic
             .partitions
@@ -186,7 +186,7 @@ fn check_no_new_copy(absent: &AbsentTopics, has_failed_over: bool) -> Result<(),
 }
 
 /// Waits until a cut is complete that is taken after this call, or until the cluster is the primary.
-pub async fn await_new_cut(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
+pub(crate) async fn await_new_cut(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
     let began = Instant::now();
     let since_ms = link_time(own, timeout).await?;
     await_cut_after(own, since_ms, timeout.saturating_sub(began.elapsed())).await
@@ -342,7 +342,7 @@ fn print_findings(plan: &FailoverPlan, progress: &MirrorProgress) {
 }
 
 /// Makes the standby the primary, at its last complete cut.
-pub async fn failover(
+pub(crate) async fn failover(
     own: &ClientAccess,
     keeps_all: bool,
     execute: bool,
@@ -449,7 +449,7 @@ async fn await_first_checks(own: &ClientAccess, timeout: Duration) -> Result<Lin
 }
 
 /// Swaps the roles of the clusters, without losing a record.
-pub async fn switch(
+pub(crate) async fn switch(
     own: &ClientAccess,
     timeout: Duration,
     is_one_way: bool,

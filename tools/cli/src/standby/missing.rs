@@ -9,7 +9,7 @@ use klamm_mirror_shell::findings::{Findings, MissingKind};
 use super::status::SILENT_SECONDS;
 
 /// The kinds that a switch can accept.
-pub const KINDS: [MissingKind; 5] = [
+pub(crate) const KINDS: [MissingKind; 5] = [
     MissingKind::Topics,
     MissingKind::Groups,
     MissingKind::Acls,
@@ -35,7 +35,7 @@ const SHORTENED: &str = "more are not listed";
 const LATE_KINDS: [MissingKind; 3] = [MissingKind::Topics, MissingKind::Groups, MissingKind::Settings];
 
 /// Takes the warnings out that have to stop a switch. A report that is old or shortened proves nothing, so it stops one too.
-pub fn take_missing(progress: &mut MirrorProgress, now_ms: i64) -> Findings {
+pub(crate) fn take_missing(progress: &mut MirrorProgress, now_ms: i64) -> Findings {
     let mut findings = Findings::default();
     if progress.report_seconds(now_ms) > SILENT_SECONDS {
         for kind in KINDS {
@@ -66,7 +66,7 @@ pub fn take_missing(progress: &mut MirrorProgress, now_ms: i64) -> Findings {
 }
 
 /// What a link with this login at the `primary` would not copy. None of it stops a link, as the user can mend it later.
-pub async fn find_uncopied(primary: &Admin, standby: &Admin, is_primary_klamm: bool) -> Findings {
+pub(crate) async fn find_uncopied(primary: &Admin, standby: &Admin, is_primary_klamm: bool) -> Findings {
     let acls = match (read_acls(primary).await, read_acls(standby).await) {
         (Err(error), _) => Some(format!("ACLs cannot be copied: {error}")),
         (Ok(Some(acls)), Ok(None)) if !acls.is_empty() => {

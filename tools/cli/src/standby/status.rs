@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::{Failure, Format, Report, Table};
 
 /// A link that has not reported for this many seconds does not run.
-pub const SILENT_SECONDS: f64 = 30.0;
+pub(crate) const SILENT_SECONDS: f64 = 30.0;
 
 /// Cuts advance if the last one is at most this old, or if another one is completed within this time.
 const CUT_PATIENCE: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const FENCED: &str = "this cluster is read-only for a switch. If its standby has
      only if the standby was lost during the switch, `klamm standby remove` makes this cluster writable";
 
 /// Why a cluster whose journal calls it the primary may be about to become the standby.
-pub fn transition(role: StoredRole) -> Option<&'static str> {
+pub(crate) fn transition(role: StoredRole) -> Option<&'static str> {
     match role {
         StoredRole::Unconfirmed => Some(UNCONFIRMED),
         StoredRole::Assumed => Some(ASSUMED),
@@ -46,7 +46,7 @@ pub fn transition(role: StoredRole) -> Option<&'static str> {
     }
 }
 
-pub async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
+pub(crate) async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
     let journal = LinkJournal::read(own).await?;
     let journal = journal.filter(|journal| journal.state.cluster_id == own.cluster_id);
     if let Some(journal) = journal {
@@ -64,14 +64,14 @@ pub async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
     Ok(LinkJournal { end: 0, state })
 }
 
-pub async fn link_progress(own: &ClientAccess) -> Result<Option<MirrorProgress>, Failure> {
+pub(crate) async fn link_progress(own: &ClientAccess) -> Result<Option<MirrorProgress>, Failure> {
     let mut reader = ProgressReader::default();
     reader.read(&own.cluster().await?).await?;
     Ok(reader.of_link().cloned())
 }
 
 /// Prints the status. Fails if the link has a problem, and in a standby whose cuts do not advance.
-pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
+pub(crate) async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     let role = cluster_role(own, None).await?;
     if role.is_standby && !role.has_link {
         return Err(Failure::Message(FENCED.to_owned()));

@@ -11,7 +11,7 @@ use crate::{Report, Table};
 
 /// What the admin ports say about their cluster.
 #[derive(Default)]
-pub struct ClusterProblems {
+pub(crate) struct ClusterProblems {
     /// The nodes that report each problem, by its name and description.
     problems: BTreeMap<(String, String), BTreeSet<i64>>,
     /// By part, name and reason. A node alone may know only some of a loss, so the largest count is kept.
@@ -25,7 +25,11 @@ pub struct ClusterProblems {
 }
 
 /// The list of one admin port, with or without the problems of its peers.
-pub async fn request_list(url: &str, user: Option<&(String, Secret)>, with_peers: bool) -> Option<Value> {
+pub(crate) async fn request_list(
+    url: &str,
+    user: Option<&(String, Secret)>,
+    with_peers: bool,
+) -> Option<Value> {
     let url = format!("{url}/health/cluster?peers={with_peers}");
     serde_json::from_slice(&web::get(user, &url, None).await.ok()?).ok()
 }
@@ -45,7 +49,7 @@ fn loss_description(problem: &Value) -> String {
 
 impl ClusterProblems {
     /// Adds the result of [`request_list`].
-    pub fn add_list(&mut self, url: &str, list: Option<Value>) {
+    pub(crate) fn add_list(&mut self, url: &str, list: Option<Value>) {
         match list {
             Some(report) => self.add(url, &report),
             None => self.unlisted.push(url.to_owned()),
@@ -93,12 +97,12 @@ impl ClusterProblems {
     }
 
     /// The admin ports of all nodes that have responded.
-    pub fn urls(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn urls(&self) -> impl Iterator<Item = &String> {
         self.ids.keys()
     }
 
     /// Whether the node with this `HOST:PORT` reports a problem; `None` if it gave no list.
-    pub fn concern(&self, address: &str) -> Option<bool> {
+    pub(crate) fn concern(&self, address: &str) -> Option<bool> {
         if self.unlisted.iter().any(|url| super::address_of(url) == address) {
             return None;
         }
@@ -115,7 +119,7 @@ impl ClusterProblems {
     }
 
     /// Adds the nodes whose problems are missing.
-    pub fn add_unseen(&self, unseen: &mut Unseen) {
+    pub(crate) fn add_unseen(&self, unseen: &mut Unseen) {
         for (id, error) in self.unreached() {
             unseen.add(format!("broker {id}"), error);
         }
@@ -125,7 +129,7 @@ impl ClusterProblems {
     }
 
     /// Adds the problems, and the brokers that were not reached. `silent` has the ports that gave no metrics.
-    pub fn show<'a>(&self, silent: impl Iterator<Item = &'a String>, report: &mut Report) {
+    pub(crate) fn show<'a>(&self, silent: impl Iterator<Item = &'a String>, report: &mut Report) {
         let mut missing = Vec::from_iter(
             self.unreached()
                 .map(|(id, error)| format!("broker {id} ({error})")),

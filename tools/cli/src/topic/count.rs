@@ -16,7 +16,7 @@ use crate::{Failure, Format, Table, pattern};
 const POLL: Duration = Duration::from_millis(100);
 
 /// Shows the number of records of each topic. Fails after that if a partition could not be read.
-pub async fn show(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
+pub(crate) async fn show(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
     let mut topics = Vec::new();
     for name in names {
         let partitions = pattern::partitions(admin, &name, None).await?;

@@ -19,7 +19,7 @@ const CHECKS_MAX: usize = 25;
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 /// Shows the moves that give each partition `factor` replicas. With `--execute`, carries them out.
-pub async fn change(
+pub(crate) async fn change(
     admin: &Admin,
     name: &Str,
     factor: usize,

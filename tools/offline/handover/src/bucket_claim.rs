@@ -18,13 +18,13 @@ const FILE: &str = "klamm.bucket-claim";
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The content of the file; `None` if the cluster has never used a bucket.
-pub fn encode(image: &MetadataImage) -> Option<Bytes> {
+pub(crate) fn encode(image: &MetadataImage) -> Option<Bytes> {
     let record = MetadataRecord::from(image.backups.record()?).encode();
     Some([image.cluster_id.as_bytes(), b"\n", &record].concat().into())
 }
 
 /// Replaces the file, or removes it.
-pub fn write(fs: &dyn Fs, directory: &Path, content: Option<Bytes>) -> io::Result<()> {
+pub(crate) fn write(fs: &dyn Fs, directory: &Path, content: Option<Bytes>) -> io::Result<()> {
     let path = directory.join(FILE);
     match content {
         Some(content) => sys::replace(fs, &path, content),
@@ -34,7 +34,7 @@ pub fn write(fs: &dyn Fs, directory: &Path, content: Option<Bytes>) -> io::Resul
 }
 
 /// The record in the file. The inner error says why there is a file that cannot be used.
-pub fn read(
+pub(crate) fn read(
     fs: &dyn Fs,
     directory: &Path,
     cluster_id: &str,

@@ -26,7 +26,7 @@ pub type ConfigCheck<'a> = &'a dyn Fn(&ConfigResource, &str, &str) -> Result<(),
 
 /// Kafka's metadata after the conversion.
 #[derive(Default)]
-pub struct Conversion {
+pub(crate) struct Conversion {
     /// The records for Klamm.
     pub records: Vec<MetadataRecord>,
     /// Things that Klamm does not take over, with the reason; one line each.
@@ -49,7 +49,7 @@ impl Conversion {
 }
 
 /// Converts everything except features for a cluster of one node, `node_id`.
-pub fn from_kafka(kraft: &KraftMetadata, node_id: i32, check: ConfigCheck<'_>) -> Conversion {
+pub(crate) fn from_kafka(kraft: &KraftMetadata, node_id: i32, check: ConfigCheck<'_>) -> Conversion {
     let mut converted = Conversion::default();
     let mut configs = kraft.configs.clone();
     for (id, topic) in &kraft.topics {
@@ -86,7 +86,7 @@ pub fn from_kafka(kraft: &KraftMetadata, node_id: i32, check: ConfigCheck<'_>) -
 }
 
 /// The registration of a stopped node, under the epoch of its last clean shutdown.
-pub fn registration(
+pub(crate) fn registration(
     kraft: &KraftMetadata,
     node_id: i32,
     epoch: i64,
@@ -257,7 +257,7 @@ fn acl_record(acl: &kraft::AccessControlEntryRecord) -> AclRecord {
 const DIRECTORIES_SINCE: i16 = 17;
 
 /// The log directories that are given back to Kafka.
-pub struct Directories<'a> {
+pub(crate) struct Directories<'a> {
     /// Their ids.
     pub ids: &'a [Uuid],
     /// The id of the directory that has the log of a partition, by topic and number.
@@ -266,7 +266,7 @@ pub struct Directories<'a> {
 
 /// Kafka's metadata for giving the directory back: Klamm's present metadata, and the parts of `before` that
 /// Klamm does not have.
-pub fn to_kafka(
+pub(crate) fn to_kafka(
     image: &MetadataImage,
     before: &KraftMetadata,
     directories: &Directories<'_>,
@@ -414,7 +414,7 @@ impl KraftMetadata {
 
     /// The values of records that give this metadata when they are applied to an empty cluster, in the order of
     /// Kafka's own snapshots.
-    pub fn records(&self) -> Vec<Bytes> {
+    pub(crate) fn records(&self) -> Vec<Bytes> {
         let mut records = Vec::new();
         let is_version = |name: &Str| **name == *METADATA_VERSION;
         let (first, others): (Vec<_>, Vec<_>) = self.features.iter().partition(|(name, _)| is_version(name));

@@ -50,7 +50,7 @@ pub enum ReadError {
 ///
 /// # Errors
 /// [`ReadError`].
-pub fn read(fs: &dyn Fs, directory: &Path) -> Result<KraftMetadata, ReadError> {
+pub(crate) fn read(fs: &dyn Fs, directory: &Path) -> Result<KraftMetadata, ReadError> {
     let mut kraft = KraftMetadata::default();
     let names: Vec<String> = fs
         .list_dir(directory)?
@@ -103,7 +103,7 @@ fn snapshot_id(name: &str) -> Option<(i32, i64)> {
 }
 
 /// Calls a function for each batch of a file that was closed cleanly.
-pub fn for_each_batch(
+pub(crate) fn for_each_batch(
     fs: &dyn Fs,
     path: &Path,
     mut take: impl FnMut(&Batch) -> Result<(), String>,
@@ -127,7 +127,7 @@ pub fn for_each_batch(
 }
 
 /// The records of a batch.
-pub fn records_of(batch: &Batch) -> Result<Vec<Record>, String> {
+pub(crate) fn records_of(batch: &Batch) -> Result<Vec<Record>, String> {
     let records = batch
         .records(INFLATE_LIMIT_BYTES)
         .map_err(|error| error.to_string())?;
@@ -180,7 +180,7 @@ fn control<M: Message>(value: Bytes) -> Result<M, String> {
 ///
 /// # Errors
 /// I/O errors; there is no new snapshot then.
-pub fn write_snapshot(
+pub(crate) fn write_snapshot(
     fs: &dyn Fs,
     directory: &Path,
     before: &KraftMetadata,

@@ -19,14 +19,14 @@ use klamm_protocol::{DecodeError, Decoder, Encoder, Message, Str, Uuid};
 const FRAME_VERSION: u32 = 1;
 
 /// The feature that determines which types of records are possible.
-pub const METADATA_VERSION: &str = "metadata.version";
+pub(crate) const METADATA_VERSION: &str = "metadata.version";
 
 /// [`PartitionChangeRecord::leader`] of a change that leaves the leader as it is.
 const SAME_LEADER: i32 = -2;
 
 /// Why a record cannot be applied.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub enum RecordError {
+pub(crate) enum RecordError {
     /// The value does not begin with a record's frame.
     #[error("it does not begin as a record of Kafka's metadata")]
     Frame,
@@ -52,7 +52,7 @@ macro_rules! records {
         /// A record of Kafka's metadata log.
         #[derive(Clone, Debug, PartialEq)]
         #[expect(clippy::enum_variant_names, reason = "they are called as the schemas that they hold")]
-        pub enum KraftRecord {
+        pub(crate) enum KraftRecord {
             $(#[doc = stringify!($name)] $name($name),)*
         }
 
@@ -90,7 +90,7 @@ impl KraftRecord {
     ///
     /// # Errors
     /// [`RecordError`], except `NoPartition`.
-    pub fn decode(value: Bytes) -> Result<KraftRecord, RecordError> {
+    pub(crate) fn decode(value: Bytes) -> Result<KraftRecord, RecordError> {
         let mut input = Decoder::new(value);
         let mut number = || input.unsigned_varint().map_err(|_| RecordError::Frame);
         let (frame, key, version) = (number()?, number()?, number()?);
@@ -105,7 +105,7 @@ impl KraftRecord {
 ///
 /// # Panics
 /// If `version` cannot express `record`.
-pub fn encode<M: Message>(record: &M, version: i16) -> Bytes {
+pub(crate) fn encode<M: Message>(record: &M, version: i16) -> Bytes {
     let mut out = Encoder::new();
     let key = M::SCHEMA.key.expect("records of the metadata log have a key");
     out.unsigned_varint(FRAME_VERSION);
@@ -123,7 +123,7 @@ pub fn encode<M: Message>(record: &M, version: i16) -> Bytes {
 
 /// A topic of Kafka.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KraftTopic {
+pub(crate) struct KraftTopic {
     /// Its name.
     pub name: Str,
     /// Its partitions.
@@ -131,11 +131,11 @@ pub struct KraftTopic {
 }
 
 /// Identifies a quota: entity names by type, with null for the default, and the name of the limit.
-pub type QuotaName = (Vec<(Str, Option<Str>)>, Str);
+pub(crate) type QuotaName = (Vec<(Str, Option<Str>)>, Str);
 
 /// A cluster's metadata after some record.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KraftMetadata {
+pub(crate) struct KraftMetadata {
     /// Levels of features; those at 0 are not here.
     pub features: BTreeMap<Str, i16>,
     /// Topics by id.
@@ -174,7 +174,7 @@ pub struct KraftMetadata {
 
 impl KraftMetadata {
     /// An empty cluster, at a level of `metadata.version`.
-    pub fn new(level: i16) -> KraftMetadata {
+    pub(crate) fn new(level: i16) -> KraftMetadata {
         KraftMetadata {
             features: BTreeMap::from([(METADATA_VERSION.into(), level)]),
             ..KraftMetadata::default()
@@ -182,7 +182,7 @@ impl KraftMetadata {
     }
 
     /// The level of `metadata.version`, 0 if it has none.
-    pub fn metadata_version(&self) -> i16 {
+    pub(crate) fn metadata_version(&self) -> i16 {
         self.features.get(METADATA_VERSION).copied().unwrap_or_default()
     }
 
@@ -190,7 +190,7 @@ impl KraftMetadata {
     ///
     /// # Errors
     /// [`RecordError::NoPartition`].
-    pub fn apply(&mut self, record: KraftRecord) -> Result<(), RecordError> {
+    pub(crate) fn apply(&mut self, record: KraftRecord) -> Result<(), RecordError> {
         match record {
             KraftRecord::BeginTransactionRecord(_) => self.pending = Some(Vec::new()),
             KraftRecord::AbortTransactionRecord(_) => self.pending = None,
@@ -304,7 +304,7 @@ impl KraftMetadata {
 }
 
 /// [`ConfigRecord::resource_type`] of topics.
-pub const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 
 /// Kafka: `PartitionRegistration.merge`.
 fn change_partition(partition: &mut PartitionRecord, r: PartitionChangeRecord) {

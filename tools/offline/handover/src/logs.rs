@@ -14,14 +14,14 @@ use crate::kraft::KraftMetadata;
 const FIRST_ID: u128 = 100;
 
 /// Where each log is. A log's directory is created with its first record.
-pub struct LogLocations<'a> {
+pub(crate) struct LogLocations<'a> {
     directories: &'a [(PathBuf, DirIdentity)],
     /// The index of a log's directory, by the log's name.
     found: BTreeMap<String, usize>,
 }
 
 /// The name of a partition's log.
-pub fn log_name(topic: &str, partition: i32) -> String {
+pub(crate) fn log_name(topic: &str, partition: i32) -> String {
     format!("{topic}-{partition}")
 }
 
@@ -30,7 +30,10 @@ impl<'a> LogLocations<'a> {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn find(fs: &dyn Fs, directories: &'a [(PathBuf, DirIdentity)]) -> io::Result<LogLocations<'a>> {
+    pub(crate) fn find(
+        fs: &dyn Fs,
+        directories: &'a [(PathBuf, DirIdentity)],
+    ) -> io::Result<LogLocations<'a>> {
         let mut found = BTreeMap::new();
         for (index, (path, _)) in directories.iter().enumerate() {
             let names = fs.list_names(path)?.into_iter();
@@ -40,19 +43,19 @@ impl<'a> LogLocations<'a> {
     }
 
     /// The directory that has the log of a partition.
-    pub fn directory(&self, topic: &str, partition: i32) -> Option<&'a (PathBuf, DirIdentity)> {
+    pub(crate) fn directory(&self, topic: &str, partition: i32) -> Option<&'a (PathBuf, DirIdentity)> {
         let index = self.found.get(&log_name(topic, partition))?;
         self.directories.get(*index)
     }
 
     /// Whether this is the id of a directory that is not here.
-    pub fn is_missing(&self, id: Uuid) -> bool {
+    pub(crate) fn is_missing(&self, id: Uuid) -> bool {
         let is_here = self.directories.iter().any(|(_, own)| own.directory_id == id);
         !is_here && u128::from_be_bytes(id.0) >= FIRST_ID
     }
 
     /// The logs of a topic.
-    pub fn of(&self, kraft: &KraftMetadata, name: &str) -> Vec<PathBuf> {
+    pub(crate) fn of(&self, kraft: &KraftMetadata, name: &str) -> Vec<PathBuf> {
         let topic = kraft.topics.values().find(|topic| *topic.name == *name);
         let partitions = topic.into_iter().flat_map(|topic| topic.partitions.keys());
         let logs = partitions.filter_map(|index| {

@@ -33,7 +33,7 @@ pub(crate) struct Connectors {
 
 impl Connectors {
     /// Takes the topic's next batches. Returns whether it may be a topic of Connect.
-    pub fn read(&mut self, batches: &[Batch]) -> bool {
+    pub(crate) fn read(&mut self, batches: &[Batch]) -> bool {
         for batch in batches.iter().filter(|batch| !batch.header().is_control()) {
             for record in batch
                 .records(INFLATE_LIMIT_BYTES)
@@ -70,7 +70,7 @@ impl Connectors {
     }
 
     /// The names of those that would run.
-    pub fn running(&self) -> Vec<String> {
+    pub(crate) fn running(&self) -> Vec<String> {
         self.existing.difference(&self.held).cloned().collect()
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct RestoredLog<'a> {
 
 impl RestoredLog<'_> {
     /// Removes the redo file. Call it when no later attempt is needed.
-    pub fn unmark(&self, fs: &dyn Fs) -> Result<(), RestoreError> {
+    pub(crate) fn unmark(&self, fs: &dyn Fs) -> Result<(), RestoreError> {
         match self.is_marked {
             true => fs.remove(&self.directory.join(REDO_FILE)),
             false => Ok(()),

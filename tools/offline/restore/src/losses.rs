@@ -37,7 +37,7 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
-    pub fn new(store: Arc<Store>) -> Losses {
+    pub(crate) fn new(store: Arc<Store>) -> Losses {
         Losses {
             store,
             found: Mutex::default(),
@@ -45,18 +45,18 @@ impl Losses {
     }
 
     /// Whether a failed read means that the object is lost, and not that the store is down.
-    pub fn is_object_lost(&self) -> bool {
+    pub(crate) fn is_object_lost(&self) -> bool {
         !self.store.has_given_up()
     }
 
-    pub fn note(&self, loss: Loss) {
+    pub(crate) fn note(&self, loss: Loss) {
         let key = (loss.topic.clone(), loss.partition, loss.offsets.start);
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         found.insert(key, loss);
     }
 
     /// By topic, partition and offset. Neighbouring blocks of an object are one loss.
-    pub fn all(&self) -> Vec<Loss> {
+    pub(crate) fn all(&self) -> Vec<Loss> {
         let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         let mut all: Vec<Loss> = found.values().cloned().collect();
         let fault = |loss: &Loss| loss.reason.split(" at position ").next().map(str::to_owned);

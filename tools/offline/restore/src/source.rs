@@ -21,7 +21,7 @@ pub(crate) struct BackupSource<'a> {
 }
 
 impl<'a> BackupSource<'a> {
-    pub fn new(
+    pub(crate) fn new(
         bucket: &'a Arc<dyn Bucket>,
         cluster_id: &'a str,
         (log, origins): (&'a LogBackup, &'a [TierOrigin]),
@@ -42,7 +42,7 @@ impl<'a> BackupSource<'a> {
     }
 
     /// The next batches, which may be none; `None` at the end.
-    pub fn read(&mut self) -> Result<Option<Vec<Batch>>, TierError> {
+    pub(crate) fn read(&mut self) -> Result<Option<Vec<Batch>>, TierError> {
         let tier_end = self.log.pointer().end;
         if self.next < tier_end {
             let new = || BackupReader::new(self.bucket, self.cluster_id, (self.log, self.origins), self.next);
@@ -72,7 +72,7 @@ impl<'a> BackupSource<'a> {
     }
 
     /// Leaves out what [`BackupSource::read`] cannot read, and returns its offsets.
-    pub fn skip(&mut self) -> Range<i64> {
+    pub(crate) fn skip(&mut self) -> Range<i64> {
         let start = self.next;
         self.next = match start < self.log.pointer().end {
             true => self.after_lost_block(),

@@ -5,7 +5,13 @@ use crate::ConnectionId;
 
 impl FetchSessions {
     /// Makes the session read a partition from `offset` on, after a response with the records before it.
-    pub fn continue_at(&mut self, id: i32, connection: ConnectionId, sent: &RequestedPartition, offset: i64) {
+    pub(crate) fn continue_at(
+        &mut self,
+        id: i32,
+        connection: ConnectionId,
+        sent: &RequestedPartition,
+        offset: i64,
+    ) {
         if let Some(session) = self.sessions.get_mut(&id)
             && let Some(position) = session.positions.get(&(sent.topic.clone(), sent.partition))
             && let Some(entry) = session.order.get_mut(position)
@@ -17,7 +23,7 @@ impl FetchSessions {
     }
 
     /// Removes a partition from a session, after a response with its error.
-    pub fn drop_partition(&mut self, id: i32, connection: ConnectionId, failed: &RequestedPartition) {
+    pub(crate) fn drop_partition(&mut self, id: i32, connection: ConnectionId, failed: &RequestedPartition) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.sent_on = Some(connection);
             let before = session.order.len();
@@ -29,13 +35,13 @@ impl FetchSessions {
 
     /// Whether a request may continue a session. One with sent offsets belongs to its pipeline: on another connection
     /// responses may have got lost, and an ordinary Fetch would acknowledge the sent offsets.
-    pub fn may_continue(&self, id: i32, connection: ConnectionId, is_pipelined: bool) -> bool {
+    pub(crate) fn may_continue(&self, id: i32, connection: ConnectionId, is_pipelined: bool) -> bool {
         let sent_on = self.sessions.get(&id).and_then(|session| session.sent_on);
         sent_on.is_none_or(|sent_on| is_pipelined && sent_on == connection)
     }
 
     /// Makes the session's next response name a partition.
-    pub fn name_again(&mut self, id: i32, connection: ConnectionId, named: &RequestedPartition) {
+    pub(crate) fn name_again(&mut self, id: i32, connection: ConnectionId, named: &RequestedPartition) {
         if let Some(session) = self.sessions.get_mut(&id)
             && session.connection == connection
             && let Some(position) = session.positions.get(&(named.topic.clone(), named.partition))

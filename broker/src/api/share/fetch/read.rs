@@ -207,7 +207,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the start offsets that a job has looked up.
-    pub fn looked_up(
+    pub(crate) fn looked_up(
         mut self,
         fetch: ShareFetch,
         results: Vec<Result<FoundOffset, ReadFailure>>,
@@ -230,7 +230,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the records that a job has read from the disk.
-    pub fn read_from_disk(
+    pub(crate) fn read_from_disk(
         mut self,
         fetch: ShareFetch,
         results: Vec<Result<FetchedBatches, ReadFailure>>,
@@ -279,7 +279,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the aborted transactions that the job has found.
-    pub fn found_aborted(
+    pub(crate) fn found_aborted(
         mut self,
         fetch: ShareFetch,
         results: Vec<Result<Vec<AbortedTransaction>, ReadFailure>>,
@@ -312,7 +312,7 @@ impl Handler<'_> {
     }
 
     /// Continues the request with the gaps that the job has found.
-    pub fn found_gaps(mut self, fetch: ShareFetch, gaps: Vec<RecordGaps>) -> NextAction<ShareFetch> {
+    pub(crate) fn found_gaps(mut self, fetch: ShareFetch, gaps: Vec<RecordGaps>) -> NextAction<ShareFetch> {
         let ShareFetch::FindingGaps(call, mut parts) = fetch else {
             return NextAction::Wait(fetch);
         };

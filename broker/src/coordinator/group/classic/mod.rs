@@ -34,7 +34,7 @@ pub(super) enum ClassicGroupState {
 
 impl ClassicGroupState {
     /// The name in Kafka's protocol.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             ClassicGroupState::Empty => "Empty",
             ClassicGroupState::PreparingRebalance => "PreparingRebalance",
@@ -84,7 +84,7 @@ impl ClassicMember {
     }
 
     /// Bytes of the strings and the metadata that its client has sent.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let protocols = self.protocols.iter();
         let protocols: usize = protocols
             .map(|(name, metadata)| name.len() + metadata.len())
@@ -93,7 +93,7 @@ impl ClassicMember {
     }
 
     /// The member's metadata for a protocol; empty if it does not support the protocol.
-    pub fn metadata(&self, protocol: Option<&Str>) -> Bytes {
+    pub(crate) fn metadata(&self, protocol: Option<&Str>) -> Bytes {
         let found = self.protocols.iter().find(|(name, _)| Some(name) == protocol);
         found.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
     }
@@ -151,7 +151,7 @@ pub(super) struct ClassicGroup {
 
 impl ClassicGroup {
     /// A group without members or history.
-    pub fn empty(id: Str, state_since_ms: Option<i64>) -> ClassicGroup {
+    pub(crate) fn empty(id: Str, state_since_ms: Option<i64>) -> ClassicGroup {
         ClassicGroup {
             id,
             state: ClassicGroupState::Empty,
@@ -176,7 +176,7 @@ impl ClassicGroup {
     }
 
     /// The group from its record in the log.
-    pub fn from_record(id: Str, value: GroupMetadataValue) -> ClassicGroup {
+    pub(crate) fn from_record(id: Str, value: GroupMetadataValue) -> ClassicGroup {
         let since = (value.current_state_timestamp >= 0).then_some(value.current_state_timestamp);
         let mut group = ClassicGroup::empty(id, since);
         group.generation = value.generation;
@@ -194,7 +194,7 @@ impl ClassicGroup {
     }
 
     /// Applies the record of a static member that has come back since the group was written.
-    pub fn replay_returned(&mut self, instance: Str, value: GroupMetadataValue) {
+    pub(crate) fn replay_returned(&mut self, instance: Str, value: GroupMetadataValue) {
         let protocol = self.protocol.clone().unwrap_or_default();
         if value.generation != self.generation {
             return;
@@ -215,13 +215,13 @@ impl ClassicGroup {
     }
 
     /// The group's record.
-    pub fn to_record(&self) -> GroupMetadataValue {
+    pub(crate) fn to_record(&self) -> GroupMetadataValue {
         self.record_of(self.members.iter())
     }
 
     /// The group's record with only one member. A returning static member is written alone, so that a small request
     /// never writes a large record.
-    pub fn to_record_of(&self, member_id: &Str) -> GroupMetadataValue {
+    pub(crate) fn to_record_of(&self, member_id: &Str) -> GroupMetadataValue {
         let mut value = self.record_of(self.members.get_key_value(member_id).into_iter());
         for member in &mut value.members {
             member.assignment = Bytes::new();
@@ -283,17 +283,17 @@ impl ClassicGroup {
         );
     }
 
-    pub fn is_leader(&self, member_id: &str) -> bool {
+    pub(crate) fn is_leader(&self, member_id: &str) -> bool {
         self.leader.as_deref() == Some(member_id)
     }
 
     /// Whether all members, and all ids that were given out, have joined the next generation.
-    pub fn have_all_joined(&self) -> bool {
+    pub(crate) fn have_all_joined(&self) -> bool {
         self.members.len() == self.joins.len() && self.pending_joins.is_empty()
     }
 
     /// How long the group waits for its members to join: the longest of their timeouts.
-    pub fn rebalance_timeout_ms(&self) -> u64 {
+    pub(crate) fn rebalance_timeout_ms(&self) -> u64 {
         let longest = self
             .members
             .values()
@@ -303,13 +303,13 @@ impl ClassicGroup {
     }
 
     /// Whether the member has a request waiting here, which shows that it is alive.
-    pub fn has_waiting_request(&self, member_id: &Str) -> bool {
+    pub(crate) fn has_waiting_request(&self, member_id: &Str) -> bool {
         let is_new = self.members.get(member_id).is_some_and(|member| member.is_new);
         !is_new && (self.joins.contains_key(member_id) || self.syncs.contains_key(member_id))
     }
 
     /// Adds a member. The first one becomes the leader and sets the protocol type.
-    pub fn add(&mut self, member_id: Str, member: ClassicMember) {
+    pub(crate) fn add(&mut self, member_id: Str, member: ClassicMember) {
         if let Some(instance_id) = &member.instance_id {
             self.static_members.insert(instance_id.clone(), member_id.clone());
         }
@@ -321,7 +321,7 @@ impl ClassicGroup {
 
     /// Removes a member, or an id that was given out, and returns its waiting requests. If it was the leader, the next
     /// member is.
-    pub fn remove(&mut self, member_id: &str) -> Vec<WaitingMember> {
+    pub(crate) fn remove(&mut self, member_id: &str) -> Vec<WaitingMember> {
         if let Some(member) = self.members.remove(member_id) {
             self.count_support(&member, false);
             if let Some(instance_id) = &member.instance_id {
@@ -341,7 +341,7 @@ impl ClassicGroup {
 
     /// Replaces a static member's old member id with a new one (KIP-345). Returns the requests that wait under the old
     /// id.
-    pub fn replace_static(&mut self, old_id: &str, new_id: &Str) -> Vec<WaitingMember> {
+    pub(crate) fn replace_static(&mut self, old_id: &str, new_id: &Str) -> Vec<WaitingMember> {
         let Some(member) = self.members.remove(old_id) else {
             return Vec::new();
         };
@@ -363,7 +363,7 @@ impl ClassicGroup {
     }
 
     /// Changes the protocols of a member.
-    pub fn set_protocols(&mut self, member_id: &str, protocols: Vec<(Str, Bytes)>) {
+    pub(crate) fn set_protocols(&mut self, member_id: &str, protocols: Vec<(Str, Bytes)>) {
         let Some(mut member) = self.members.remove_entry(member_id) else {
             return;
         };
@@ -388,7 +388,7 @@ impl ClassicGroup {
     }
 
     /// Whether a member with this type and these protocols has one in common with all others.
-    pub fn supports(&self, protocol_type: &str, protocols: &[(Str, Bytes)]) -> bool {
+    pub(crate) fn supports(&self, protocol_type: &str, protocols: &[(Str, Bytes)]) -> bool {
         if self.state == ClassicGroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
@@ -398,7 +398,7 @@ impl ClassicGroup {
 
     /// The protocol of the next generation. Each member votes for the first protocol in its list that all support. If
     /// votes are equal, the leader's list decides (Kafka leaves that to chance).
-    pub fn select_protocol(&self) -> Option<Str> {
+    pub(crate) fn select_protocol(&self) -> Option<Str> {
         let mut votes: BTreeMap<&Str, usize> = BTreeMap::new();
         for member in self.members.values() {
             let vote = member
@@ -423,7 +423,7 @@ impl ClassicGroup {
 
     /// Elects a leader among the members that have joined, if the current leader has not joined. Returns whether any
     /// member has joined.
-    pub fn elect_joined_leader(&mut self) -> bool {
+    pub(crate) fn elect_joined_leader(&mut self) -> bool {
         if self
             .leader
             .as_ref()
@@ -443,7 +443,7 @@ impl ClassicGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID.
-    pub fn check_member(&self, member_id: &str, instance_id: Option<&str>) -> Result<(), ErrorCode> {
+    pub(crate) fn check_member(&self, member_id: &str, instance_id: Option<&str>) -> Result<(), ErrorCode> {
         if let Some(instance_id) = instance_id {
             let owner = self
                 .static_members
@@ -461,19 +461,19 @@ impl ClassicGroup {
     }
 
     /// Whether its members are consumers, whose subscriptions can be read.
-    pub fn has_consumers(&self) -> bool {
+    pub(crate) fn has_consumers(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
     /// Whether members subscribe to a topic, or may do so because their subscriptions cannot be read.
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         self.subscribed_topics
             .as_ref()
             .map_or(self.has_consumers(), |topics| topics.contains(topic))
     }
 
     /// The topics that the members subscribe to; `None` if they cannot be read.
-    pub fn read_subscriptions(&self) -> Option<BTreeSet<Str>> {
+    pub(crate) fn read_subscriptions(&self) -> Option<BTreeSet<Str>> {
         if !self.has_consumers() {
             return None;
         }
@@ -485,7 +485,7 @@ impl ClassicGroup {
     }
 
     /// Whether it has no members, and none are joining.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.state == ClassicGroupState::Empty
     }
 }

@@ -26,7 +26,7 @@ const SYNC_MS_MIN: u64 = 100;
 
 impl ClassicGroup {
     /// Writes the group's record.
-    pub fn store(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn store(&mut self, cx: &mut GroupContext<'_>) {
         let now_ms = cx.now.unix_ms;
         cx.outbox
             .record_or_fail(records::group_record(now_ms, &self.id, &self.to_record()));
@@ -42,7 +42,7 @@ impl ClassicGroup {
     }
 
     /// Writes the record of a static member that has come back. The rest of the group is unchanged.
-    pub fn store_returned(&mut self, instance: Str, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn store_returned(&mut self, instance: Str, member_id: &Str, cx: &mut GroupContext<'_>) {
         let value = self.to_record_of(member_id);
         let record = records::returned_record(cx.now.unix_ms, &self.id, &instance, Some(&value));
         cx.outbox.record_or_fail(record);
@@ -73,7 +73,7 @@ impl ClassicGroup {
     }
 
     /// Restarts the session timer of a member that has shown that it is alive.
-    pub fn renew_session(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn renew_session(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let timeout_ms = self
             .members
             .get(member_id)
@@ -82,7 +82,7 @@ impl ClassicGroup {
     }
 
     /// Sets the session timer: the member is removed unless it shows within this time that it is alive.
-    pub fn set_session(&self, member_id: &Str, timeout_ms: u64, cx: &mut GroupContext<'_>) {
+    pub(crate) fn set_session(&self, member_id: &Str, timeout_ms: u64, cx: &mut GroupContext<'_>) {
         cx.set(
             GroupTimer::Session {
                 group: self.id.clone(),
@@ -93,7 +93,7 @@ impl ClassicGroup {
     }
 
     /// Removes a member, and fails its waiting requests. It may join again.
-    pub fn expel(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn expel(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&GroupTimer::Session {
             group: self.id.clone(),
             member: member_id.clone(),
@@ -108,7 +108,7 @@ impl ClassicGroup {
 
     /// Reacts to a change of members or subscriptions: starts a rebalance, or completes the join phase of the current
     /// one if all members have joined.
-    pub fn rebalance(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn rebalance(&mut self, cx: &mut GroupContext<'_>) {
         match self.state {
             ClassicGroupState::PreparingRebalance => self.complete_join_if_ready(cx),
             ClassicGroupState::Empty | ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => {
@@ -118,7 +118,7 @@ impl ClassicGroup {
     }
 
     /// Starts a rebalance: all members have to join again.
-    pub fn prepare_rebalance(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn prepare_rebalance(&mut self, cx: &mut GroupContext<'_>) {
         if self.state == ClassicGroupState::CompletingRebalance {
             self.fail_assignment(ErrorCode::REBALANCE_IN_PROGRESS, cx);
         }
@@ -146,7 +146,7 @@ impl ClassicGroup {
 
     /// Completes the join phase if all members have joined. The first rebalance of a group always takes its whole
     /// delay.
-    pub fn complete_join_if_ready(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn complete_join_if_ready(&mut self, cx: &mut GroupContext<'_>) {
         let waits = self.state == ClassicGroupState::PreparingRebalance && self.initial_delay.is_none();
         let timer = GroupTimer::Join(self.id.clone());
         if waits && self.have_all_joined() {
@@ -158,7 +158,7 @@ impl ClassicGroup {
     }
 
     /// Fails all waiting requests with a retriable error, because the group is being upgraded to the consumer protocol.
-    pub fn dissolve(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn dissolve(&mut self, cx: &mut GroupContext<'_>) {
         for (member_id, waiter) in std::mem::take(&mut self.joins) {
             cx.refuse_join(waiter, member_id, ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -171,7 +171,7 @@ impl ClassicGroup {
     }
 
     /// Starts the sessions of all members after the group was loaded.
-    pub fn start(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.renew_session(member_id, cx);
         }
@@ -186,7 +186,7 @@ impl ClassicGroup {
 
     /// Removes all members of a group that was just loaded. They join again, and go on at the committed offsets. After a
     /// rebalance, they would first commit their own positions.
-    pub fn expel_all(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn expel_all(&mut self, cx: &mut GroupContext<'_>) {
         if self.members.is_empty() {
             return;
         }
@@ -198,7 +198,7 @@ impl ClassicGroup {
     }
 
     /// Handles a timer of the group that has fired.
-    pub fn on_timer(&mut self, timer: &GroupTimer, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_timer(&mut self, timer: &GroupTimer, cx: &mut GroupContext<'_>) {
         match timer {
             GroupTimer::Session { member, .. } => self.on_session_timeout(member, cx),
             GroupTimer::Join(_) => self.on_join_timeout(cx),
@@ -209,7 +209,7 @@ impl ClassicGroup {
     }
 
     /// Handles the end of the join phase's timeout, or of one step of the first rebalance's delay.
-    pub fn on_join_timeout(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_join_timeout(&mut self, cx: &mut GroupContext<'_>) {
         if self.state != ClassicGroupState::PreparingRebalance {
             return;
         }
@@ -232,7 +232,7 @@ impl ClassicGroup {
 
     /// Starts the next generation with the members that have joined. Other dynamic members are removed. Static ones
     /// stay until their session expires, unless they are too large.
-    pub fn complete_join(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn complete_join(&mut self, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&GroupTimer::Join(self.id.clone()));
         let keeps_static = !self.are_absent_too_large();
         let stays = |member: &ClassicMember| keeps_static && member.instance_id.is_some();
@@ -323,7 +323,7 @@ impl ClassicGroup {
     }
 
     /// The response to a member's JoinGroup. Only the leader gets the list of all members.
-    pub fn join_response(&self, member_id: &Str) -> JoinGroupResponse {
+    pub(crate) fn join_response(&self, member_id: &Str) -> JoinGroupResponse {
         let members = if self.is_leader(member_id) {
             self.joined_members()
         } else {
@@ -353,7 +353,7 @@ impl ClassicGroup {
     /// Applies the leader's assignment: responds to all waiting members, and writes the group.
     ///
     /// If the assignment is too large for the log, all members get an error and have to join again.
-    pub fn assign(&mut self, mut assignments: impl FnMut(&Str) -> Bytes, cx: &mut GroupContext<'_>) {
+    pub(crate) fn assign(&mut self, mut assignments: impl FnMut(&Str) -> Bytes, cx: &mut GroupContext<'_>) {
         for (member_id, member) in &mut self.members {
             member.assignment = assignments(member_id);
         }
@@ -376,7 +376,7 @@ impl ClassicGroup {
     }
 
     /// The member's assignment in the current generation, as a response to its SyncGroup.
-    pub fn sync_response(&self, member_id: &Str) -> SyncGroupResponse {
+    pub(crate) fn sync_response(&self, member_id: &Str) -> SyncGroupResponse {
         SyncGroupResponse {
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol.clone(),
@@ -400,7 +400,7 @@ impl ClassicGroup {
     }
 
     /// Removes the members that have not sent their SyncGroup in time.
-    pub fn on_sync_timeout(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_sync_timeout(&mut self, cx: &mut GroupContext<'_>) {
         let awaits_syncs = matches!(
             self.state,
             ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable
@@ -416,7 +416,7 @@ impl ClassicGroup {
     }
 
     /// Records that the member has sent its SyncGroup.
-    pub fn on_synced(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_synced(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         self.pending_syncs.remove(member_id);
         if self.pending_syncs.is_empty() {
             cx.timers.cancel(&GroupTimer::Sync(self.id.clone()));
@@ -424,7 +424,7 @@ impl ClassicGroup {
     }
 
     /// Handles the expired session of a member, or of a member id that was handed out but has not joined.
-    pub fn on_session_timeout(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_session_timeout(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         if self.pending_joins.remove(member_id) {
             if self.state == ClassicGroupState::PreparingRebalance && self.have_all_joined() {
                 self.complete_join(cx);

@@ -16,7 +16,7 @@ const BALANCING_ROUNDS: usize = 16;
 
 /// A server-side assignor for groups of the consumer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Assignor {
+pub(crate) enum Assignor {
     /// Equal numbers of partitions over all topics, with few moves.
     Uniform,
     /// Consecutive partitions of each topic, the same numbers in each topic.
@@ -25,7 +25,7 @@ pub enum Assignor {
 
 impl Assignor {
     /// Kafka's name for it.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Assignor::Uniform => "uniform",
             Assignor::Range => "range",
@@ -33,7 +33,7 @@ impl Assignor {
     }
 
     /// The assignor with this name, if there is one.
-    pub fn named(name: &str) -> Option<Assignor> {
+    pub(crate) fn named(name: &str) -> Option<Assignor> {
         [Assignor::Uniform, Assignor::Range]
             .into_iter()
             .find(|assignor| assignor.name() == name)
@@ -62,7 +62,7 @@ pub(super) struct GroupSpec<'a> {
 
 impl GroupSpec<'_> {
     /// Computes the partitions of each member.
-    pub fn assign(&self, assignor: Assignor) -> Vec<BTreeSet<TopicIdPartition>> {
+    pub(crate) fn assign(&self, assignor: Assignor) -> Vec<BTreeSet<TopicIdPartition>> {
         match assignor {
             _ if self.candidates.is_empty() => Vec::new(),
             Assignor::Range => self.range(),

@@ -142,7 +142,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, ILLEGAL_GENERATION, INCONSISTENT_GROUP_PROTOCOL, REBALANCE_IN_PROGRESS.
-    pub fn sync(
+    pub(crate) fn sync(
         &self,
         request: &SyncGroupRequest,
         topics: &dyn TopicCatalog,
@@ -190,7 +190,11 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS.
-    pub fn heartbeat(&self, request: &HeartbeatRequest, cx: &mut GroupContext<'_>) -> Result<(), ErrorCode> {
+    pub(crate) fn heartbeat(
+        &self,
+        request: &HeartbeatRequest,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<(), ErrorCode> {
         let instance_id = request.group_instance_id.as_deref();
         let (member_id, member, _) = self.classic_member(&request.member_id, instance_id)?;
         let current = &member.current;

@@ -64,7 +64,7 @@ impl GroupPartition {
 
 impl ConsumerGroup {
     /// The number of topic names in the description of the group's members.
-    pub fn count_described_topics(&self) -> usize {
+    pub(crate) fn count_described_topics(&self) -> usize {
         let subscriptions = self.subscriptions.iter();
         subscriptions
             .map(|(one, members)| one.names.len() * members)

@@ -271,7 +271,7 @@ impl ConsumerGroup {
 
     /// Returns the member's profile after the heartbeat, and what has changed. A joining member sends all fields; later
     /// heartbeats have only changes.
-    pub fn updated_profile(
+    pub(crate) fn updated_profile(
         &self,
         before: Option<&MemberProfile>,
         call: &GroupCall,
@@ -374,7 +374,7 @@ impl ConsumerGroup {
     }
 
     /// Applies the fields that a member has sent. A returning static member keeps its partitions.
-    pub fn change_member(
+    pub(crate) fn change_member(
         &mut self,
         member_id: &Str,
         sender: &HeartbeatSender,
@@ -408,7 +408,12 @@ impl ConsumerGroup {
 
     /// Raises the group epoch if a new assignment would differ. Checks all topics only before an assignment or after a
     /// topic change, because there may be very many topics and hundreds of heartbeats a second.
-    pub fn update_epoch(&mut self, has_changed: bool, view: &TopicsView<'_>, cx: &mut GroupContext<'_>) {
+    pub(crate) fn update_epoch(
+        &mut self,
+        has_changed: bool,
+        view: &TopicsView<'_>,
+        cx: &mut GroupContext<'_>,
+    ) {
         let is_behind = has_changed || self.epochs.is_assignment_stale();
         let checks_topics = match is_behind {
             true => self.epochs.may_assign(&self.times, cx),
@@ -423,13 +428,13 @@ impl ConsumerGroup {
         }
     }
 
-    pub fn raise_epoch(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn raise_epoch(&mut self, cx: &mut GroupContext<'_>) {
         self.epochs.group = self.epochs.group.saturating_add(1);
         self.write_epoch(cx);
     }
 
     /// Moves a member one step towards its target assignment. Returns whether its partitions have changed.
-    pub fn reconcile(
+    pub(crate) fn reconcile(
         &mut self,
         member_id: &Str,
         owned: Option<&BTreeSet<TopicIdPartition>>,
@@ -473,7 +478,7 @@ impl ConsumerGroup {
         assignment_changed
     }
 
-    pub fn respond(&self, member_id: &Str, with_assignment: bool) -> ConsumerGroupHeartbeatResponse {
+    pub(crate) fn respond(&self, member_id: &Str, with_assignment: bool) -> ConsumerGroupHeartbeatResponse {
         let current = self.members.get(member_id).map(|member| &member.current);
         let assignment = current.filter(|_| with_assignment).map(|current| Assignment {
             topic_partitions: by_topic(current.assigned.keys(), |topic_id, partitions| TopicPartitions {

@@ -200,7 +200,7 @@ impl Group {
 
     /// Handles a timer of a consumer group's member: its session has expired, or it took too long for a step of the
     /// rebalance.
-    pub fn on_timer(&mut self, timer: &GroupTimer, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_timer(&mut self, timer: &GroupTimer, cx: &mut GroupContext<'_>) {
         let (GroupTimer::Session { member, .. } | GroupTimer::Revocation { member, .. }) = timer else {
             return;
         };
@@ -224,7 +224,7 @@ impl Group {
     }
 
     /// Removes members of a consumer group. If only members of the classic protocol are left, the group is downgraded.
-    pub fn remove_members(&mut self, member_ids: &[Str], cx: &mut GroupContext<'_>) {
+    pub(crate) fn remove_members(&mut self, member_ids: &[Str], cx: &mut GroupContext<'_>) {
         if !self.downgrade_without(member_ids, cx)
             && let Some(group) = self.consumer_mut()
         {

@@ -23,20 +23,20 @@ mod topics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use assignor::Assignor;
 use bytes::Bytes;
 use klamm_protocol::{ErrorCode, Str, Uuid};
+pub(super) use reconcile::{CurrentAssignment, TopicIdPartition};
+use records::GroupKind;
+use topic_names::SubscribedTopicIndex;
+pub(super) use topic_names::{GroupMemory, MemoryAccount, TopicNames, fnv1a};
+pub(super) use topics::{TopicChanges, TopicsView};
 
 use self::matching::{RegexJobState, ResolvedRegex};
 use super::classic::protocol_names;
 use super::epochs::{FIRST_EPOCH, GroupEpochs};
 use super::sessions::StaticMembers;
 use crate::config::GroupTimes;
-use assignor::Assignor;
-pub(super) use reconcile::{CurrentAssignment, TopicIdPartition};
-use records::GroupKind;
-use topic_names::SubscribedTopicIndex;
-pub(super) use topic_names::{GroupMemory, MemoryAccount, TopicNames, fnv1a};
-pub(super) use topics::{TopicChanges, TopicsView};
 
 /// Approximate memory of an assigned partition: in a member's target, in its current assignment, and among the owners.
 const PARTITION_BYTES: usize = 150;
@@ -167,7 +167,7 @@ pub(super) struct ConsumerGroup {
 
 impl ConsumerGroup {
     /// A group that never had members.
-    pub fn new(id: Str, memory: MemoryAccount) -> ConsumerGroup {
+    pub(crate) fn new(id: Str, memory: MemoryAccount) -> ConsumerGroup {
         ConsumerGroup {
             kind: GroupKind::Consumer,
             id,
@@ -192,13 +192,13 @@ impl ConsumerGroup {
     }
 
     /// Kafka's name of its state.
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         self.epochs
             .state_name(self.members.values().map(|member| &member.current))
     }
 
     /// The partitions that members have, or still have to give up.
-    pub fn assigned_partitions(&self) -> impl Iterator<Item = &TopicIdPartition> {
+    pub(crate) fn assigned_partitions(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.owners.keys()
     }
 
@@ -206,7 +206,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID.
-    pub fn check_member(&self, member_id: &str) -> Result<i32, ErrorCode> {
+    pub(crate) fn check_member(&self, member_id: &str) -> Result<i32, ErrorCode> {
         let member = self.members.get(member_id);
         member
             .map(|member| member.current.epoch)
@@ -214,7 +214,7 @@ impl ConsumerGroup {
     }
 
     /// Whether this member uses the classic protocol.
-    pub fn is_classic(&self, member_id: &str) -> bool {
+    pub(crate) fn is_classic(&self, member_id: &str) -> bool {
         let member = self.members.get(member_id);
         member.is_some_and(|member| member.profile.classic.is_some())
     }
@@ -223,7 +223,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID.
-    pub fn find_member(&self, member_id: &str, instance_id: Option<&str>) -> Result<Str, ErrorCode> {
+    pub(crate) fn find_member(&self, member_id: &str, instance_id: Option<&str>) -> Result<Str, ErrorCode> {
         let named = match instance_id {
             Some(instance_id) => self.static_members.get(instance_id),
             None => self
@@ -242,7 +242,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, STALE_MEMBER_EPOCH.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &self,
         member_id: &str,
         epoch: i32,
@@ -261,12 +261,12 @@ impl ConsumerGroup {
     }
 
     /// Makes the next heartbeat check all topics of the group.
-    pub fn invalidate_topics(&mut self) {
+    pub(crate) fn invalidate_topics(&mut self) {
         self.topics_seen = None;
     }
 
     /// Whether a member subscribes to a topic.
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         let is_matched = |resolved: &ResolvedRegex| resolved.has(topic);
         self.topics.has(topic) || self.patterns.values().any(is_matched)
     }
@@ -279,7 +279,7 @@ impl ConsumerGroup {
     }
 
     /// The assignor that most members prefer, or the default if none of them prefers one.
-    pub fn assignor(&self, default: Assignor) -> Assignor {
+    pub(crate) fn assignor(&self, default: Assignor) -> Assignor {
         let most = self.votes.values().copied().max();
         let chosen = self.votes.iter().find(|(_, votes)| Some(**votes) == most);
         chosen.map_or(default, |(assignor, _)| *assignor)

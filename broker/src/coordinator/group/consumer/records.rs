@@ -84,7 +84,7 @@ pub(in crate::coordinator::group) enum ConsumerRecord {
 
 impl ConsumerRecord {
     /// Whether the record is a tombstone.
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         matches!(
             self,
             ConsumerRecord::Group(None)
@@ -366,7 +366,7 @@ impl From<ConsumerGroupMemberMetadataValue> for MemberProfile {
 
 impl ConsumerGroup {
     /// Applies a record. The derived fields are valid only after [`start`](Self::start).
-    pub fn replay(&mut self, record: ConsumerRecord) {
+    pub(crate) fn replay(&mut self, record: ConsumerRecord) {
         match record {
             ConsumerRecord::Group(value) => {
                 let value = value.unwrap_or(ConsumerGroupMetadataValue {
@@ -466,7 +466,7 @@ impl ConsumerGroup {
     }
 
     /// Deletes all records of the group.
-    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.write_member_tombstones(member_id, cx);
         }

@@ -26,7 +26,7 @@ impl ConsumerGroup {
 
     /// Like [`assign_if_due`](Self::assign_if_due), with the caller's assignor, which returns the targets that have
     /// changed.
-    pub fn assign_by(
+    pub(crate) fn assign_by(
         &mut self,
         new_targets: impl FnOnce(&ConsumerGroup, &GroupContext<'_>) -> Vec<(Str, BTreeSet<TopicIdPartition>)>,
         cx: &mut GroupContext<'_>,

@@ -27,7 +27,7 @@ pub(in crate::coordinator::group) struct TopicNames {
 
 impl TopicNames {
     /// Copies names, which may come in any order.
-    pub fn of<'a>(names: impl IntoIterator<Item = &'a Str>) -> TopicNames {
+    pub(crate) fn of<'a>(names: impl IntoIterator<Item = &'a Str>) -> TopicNames {
         let mut names: Vec<&str> = names.into_iter().map(Str::as_str).collect();
         names.sort_unstable();
         names.dedup();
@@ -43,33 +43,33 @@ impl TopicNames {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
     /// Bytes of all names, without the overhead.
-    pub fn text_bytes(&self) -> usize {
+    pub(crate) fn text_bytes(&self) -> usize {
         self.text.len()
     }
 
     /// The memory that a group uses for these names.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.text.len() + NAME_BYTES * self.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
         (0..self.len()).map(|index| self.at(index))
     }
 
     /// The names as strings for a message. They share one buffer.
-    pub fn shared(&self) -> Vec<Str> {
+    pub(crate) fn shared(&self) -> Vec<Str> {
         let bytes = self.text.bytes();
         let names = (0..self.len()).map(|index| Str::from_utf8_lossy(bytes.slice(self.span(index))));
         names.collect()
     }
 
     /// Whether a topic is among them.
-    pub fn has(&self, topic: &str) -> bool {
+    pub(crate) fn has(&self, topic: &str) -> bool {
         let (mut from, mut to) = (0, self.len());
         while from < to {
             let middle = from.midpoint(to);
@@ -98,13 +98,13 @@ impl TopicNames {
 pub(super) struct SubscribedTopicIndex(BTreeMap<u64, u32>);
 
 impl SubscribedTopicIndex {
-    pub fn add(&mut self, names: &TopicNames) {
+    pub(crate) fn add(&mut self, names: &TopicNames) {
         for name in names.iter() {
             *self.0.entry(fnv1a(None, name.bytes())).or_default() += 1;
         }
     }
 
-    pub fn remove(&mut self, names: &TopicNames) {
+    pub(crate) fn remove(&mut self, names: &TopicNames) {
         for name in names.iter() {
             let hash = fnv1a(None, name.bytes());
             if let Some(count) = self.0.get_mut(&hash) {
@@ -116,7 +116,7 @@ impl SubscribedTopicIndex {
         }
     }
 
-    pub fn has(&self, topic: &str) -> bool {
+    pub(crate) fn has(&self, topic: &str) -> bool {
         self.0.contains_key(&fnv1a(None, topic.bytes()))
     }
 }
@@ -135,7 +135,7 @@ pub(in crate::coordinator::group) struct GroupMemory {
 }
 
 impl GroupMemory {
-    pub fn new(bytes_max: usize, groups: StateMeter, members: StateMeter) -> GroupMemory {
+    pub(crate) fn new(bytes_max: usize, groups: StateMeter, members: StateMeter) -> GroupMemory {
         GroupMemory {
             groups,
             members,
@@ -146,7 +146,7 @@ impl GroupMemory {
 
     /// Opens the account of a classic group's member. Large members have an additional quarter of the limit for
     /// themselves: together with their requests and records, they take several times their size.
-    pub fn new_classic_account(&self) -> MemoryAccount {
+    pub(crate) fn new_classic_account(&self) -> MemoryAccount {
         let classic = GroupMemory {
             bytes: Arc::clone(&self.classic_bytes),
             bytes_max: self.bytes_max / 4,
@@ -156,7 +156,7 @@ impl GroupMemory {
     }
 
     /// Opens the account of a new group.
-    pub fn new_account(&self) -> MemoryAccount {
+    pub(crate) fn new_account(&self) -> MemoryAccount {
         MemoryAccount {
             charge: self.members.new_charge(0),
             reserved: 0,
@@ -175,40 +175,40 @@ pub(in crate::coordinator::group) struct MemoryAccount {
 }
 
 impl MemoryAccount {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.charge.bytes()
     }
 
-    pub fn add(&mut self, names: &TopicNames) {
+    pub(crate) fn add(&mut self, names: &TopicNames) {
         self.change(0, names.memory_bytes());
     }
 
-    pub fn remove(&mut self, names: &TopicNames) {
+    pub(crate) fn remove(&mut self, names: &TopicNames) {
         self.change(names.memory_bytes(), 0);
     }
 
     /// Notes that an entry has changed its size from `before` to `after` bytes.
-    pub fn change(&mut self, before: usize, after: usize) {
+    pub(crate) fn change(&mut self, before: usize, after: usize) {
         self.charge.replace_bytes(before, after);
         self.all.bytes.fetch_add(after, Ordering::Relaxed);
         self.all.bytes.fetch_sub(before, Ordering::Relaxed);
     }
 
     /// Keeps the memory of a member that has left, so that the others can always take over its partitions or tasks.
-    pub fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         self.reserved += bytes;
         self.change(0, bytes);
     }
 
     /// Frees what was reserved.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         let reserved = std::mem::take(&mut self.reserved);
         self.change(reserved, 0);
     }
 
     /// Whether the group's next assignment may take this many more bytes. If so, the bytes replace the reservation. If
     /// not, the assignment is postponed, because an error would stop clients that run well on their present assignment.
-    pub fn admit_assignment(&mut self, group: &Str, bytes: usize) -> bool {
+    pub(crate) fn admit_assignment(&mut self, group: &Str, bytes: usize) -> bool {
         let fits = bytes <= self.reserved || self.has_capacity(bytes - self.reserved);
         match fits {
             true => self.release(),
@@ -220,12 +220,12 @@ impl MemoryAccount {
     }
 
     /// Whether these names fit into the limit for all groups.
-    pub fn has_capacity_for(&self, names: &TopicNames) -> bool {
+    pub(crate) fn has_capacity_for(&self, names: &TopicNames) -> bool {
         self.has_capacity(names.memory_bytes())
     }
 
     /// Whether this many more bytes fit into the limit for all groups.
-    pub fn has_capacity(&self, bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes() + bytes <= SMALL_GROUP_BYTES
             || (self.all.bytes.load(Ordering::Relaxed) + bytes <= self.all.bytes_max
                 && self.all.members.fits_in_percent(LARGE_GROUPS_PERCENT, bytes))

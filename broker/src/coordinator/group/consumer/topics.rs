@@ -9,8 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use klamm_protocol::Str;
 
 use super::super::interface::TopicCatalog;
-use super::ConsumerGroup;
-use super::fnv1a;
+use super::{ConsumerGroup, fnv1a};
 use crate::config::GroupTimes;
 
 /// The maximum number of topic changes that are kept. A group that missed more of them checks all its topics.
@@ -26,7 +25,7 @@ pub(in crate::coordinator::group) struct TopicChanges {
 
 impl TopicChanges {
     /// Notes that a topic has changed.
-    pub fn add(&mut self, name: &Str) {
+    pub(crate) fn add(&mut self, name: &Str) {
         self.count += 1;
         if self.latest.len() == CHANGES_MAX {
             self.latest.pop_front();
@@ -35,7 +34,7 @@ impl TopicChanges {
     }
 
     /// The number of changes so far, which a group remembers.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
@@ -47,7 +46,7 @@ impl TopicChanges {
     }
 
     /// Whether one of a group's topics has changed, or may have, after change number `seen`. Advances `seen`.
-    pub fn affect(&self, seen: &mut Option<u64>, is_of_group: impl Fn(&Str) -> bool) -> bool {
+    pub(crate) fn affect(&self, seen: &mut Option<u64>, is_of_group: impl Fn(&Str) -> bool) -> bool {
         let before = seen.replace(self.count);
         if before == Some(self.count) {
             return false;
@@ -112,7 +111,7 @@ impl ConsumerGroup {
     }
 
     /// All topics that members subscribe to.
-    pub fn topic_names(&self) -> BTreeSet<&str> {
+    pub(crate) fn topic_names(&self) -> BTreeSet<&str> {
         let named = self.subscriptions.keys().flat_map(|one| one.names.iter());
         let matched = self.patterns.values().flat_map(|resolved| resolved.topics.iter());
         named.chain(matched).collect()

@@ -17,7 +17,7 @@ pub(super) struct LastUse {
 
 impl ShareGroup {
     /// Notes that the group was in use at this time. A load passes the times of its records.
-    pub fn note_use(&mut self, unix_ms: i64) {
+    pub(crate) fn note_use(&mut self, unix_ms: i64) {
         self.last_use = LastUse {
             epoch: self.base.epochs.group,
             unix_ms: unix_ms.max(self.last_use.unix_ms),
@@ -26,7 +26,7 @@ impl ShareGroup {
     }
 
     /// Decides whether the group is dormant.
-    pub fn review_use(&mut self, now_ms: i64, retention_ms: i64) {
+    pub(crate) fn review_use(&mut self, now_ms: i64, retention_ms: i64) {
         if self.was_used_since_review() {
             self.note_use(now_ms);
         }
@@ -37,12 +37,12 @@ impl ShareGroup {
         !self.base.members.is_empty() || self.base.epochs.group != self.last_use.epoch
     }
 
-    pub fn is_dormant(&self) -> bool {
+    pub(crate) fn is_dormant(&self) -> bool {
         self.last_use.is_long_ago && !self.was_used_since_review()
     }
 
     /// Whether it is dormant, and has nothing to lose.
-    pub fn is_expired(&self) -> bool {
+    pub(crate) fn is_expired(&self) -> bool {
         self.is_dormant() && !self.has_states() && !self.is_busy
     }
 }

@@ -16,7 +16,9 @@ mod states;
 
 use std::collections::BTreeSet;
 
+use dormancy::LastUse;
 use klamm_protocol::{ErrorCode, Str, Uuid};
+use states::StatePartitions;
 
 use super::consumer::records::GroupKind;
 use super::consumer::{ConsumerGroup, MemoryAccount};
@@ -24,8 +26,6 @@ use super::context::GroupContext;
 use super::interface::GroupReply;
 use super::state_task::StateTask;
 use crate::coordinator::share::{StateKey, StateRequest, StateResponse};
-use dormancy::LastUse;
-use states::StatePartitions;
 
 /// A share group.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ fn first_error(responses: &StateResponses) -> Option<ErrorCode> {
 
 impl ShareGroup {
     /// A group that never had members.
-    pub fn new(id: Str, memory: MemoryAccount) -> ShareGroup {
+    pub(crate) fn new(id: Str, memory: MemoryAccount) -> ShareGroup {
         let mut base = ConsumerGroup::new(id, memory.clone());
         base.kind = GroupKind::Share;
         ShareGroup {
@@ -76,7 +76,7 @@ impl ShareGroup {
     }
 
     /// Kafka's name of its state.
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         match self.base.members.is_empty() {
             true => "Empty",
             false => "Stable",
@@ -84,7 +84,7 @@ impl ShareGroup {
     }
 
     /// Whether the share coordinator has any state of the group.
-    pub fn has_states(&self) -> bool {
+    pub(crate) fn has_states(&self) -> bool {
         !self.states.is_empty()
     }
 
@@ -109,7 +109,7 @@ impl ShareGroup {
     }
 
     /// Asks the share coordinator to delete all state of the group, which is being deleted.
-    pub fn delete_all_states(&mut self, task: StateTask, cx: &mut GroupContext<'_>) {
+    pub(crate) fn delete_all_states(&mut self, task: StateTask, cx: &mut GroupContext<'_>) {
         if self.is_busy {
             let refused = task.refused(&self.base.id, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             return refused.into_iter().for_each(|reply| cx.outbox.reply(reply));
@@ -132,14 +132,14 @@ impl ShareGroup {
     }
 
     /// Removes deleted topics from the group. The share coordinator deletes their state on its own.
-    pub fn topics_deleted(&mut self, names: &BTreeSet<Str>, cx: &mut GroupContext<'_>) {
+    pub(crate) fn topics_deleted(&mut self, names: &BTreeSet<Str>, cx: &mut GroupContext<'_>) {
         if self.states.remove_named(names) {
             self.write_states(cx);
         }
     }
 
     /// Writes the tombstones for the group and all its records.
-    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         self.base.write_tombstones(cx);
         let record = super::records::share_states_record(cx.now.unix_ms, &self.base.id, None);
         cx.outbox.record_or_fail(record);

@@ -39,12 +39,12 @@ pub(super) struct StatePartitions {
 }
 
 impl StatePartitions {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.initializing.is_empty() && self.initialized.is_empty()
     }
 
     /// The number of partitions that the share coordinator may have state for.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let initialized = self.initialized.values().map(|(_, partitions)| partitions.len());
         let new = self.initializing.iter().map(|(topic, (_, partitions))| {
             let is_new = |partition: &&i32| !self.is_initialized(*topic, **partition);
@@ -54,19 +54,19 @@ impl StatePartitions {
     }
 
     /// Every topic that the share coordinator may have state for.
-    pub fn topics(&self) -> impl Iterator<Item = Uuid> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = Uuid> {
         let all = self.initializing.keys().chain(self.initialized.keys());
         let topics: BTreeSet<Uuid> = all.copied().collect();
         topics.into_iter()
     }
 
     /// Partitions that members may read, by topic.
-    pub fn readable(&self) -> &PartitionsByTopicId {
+    pub(crate) fn readable(&self) -> &PartitionsByTopicId {
         &self.initialized
     }
 
     /// Marks a topic as being deleted: no member may read it any more. Returns its partitions.
-    pub fn begin_to_delete(&mut self, topic: Uuid) -> BTreeSet<i32> {
+    pub(crate) fn begin_to_delete(&mut self, topic: Uuid) -> BTreeSet<i32> {
         if let Some((name, partitions)) = self.initialized.remove(&topic) {
             for partition in partitions {
                 add(&mut self.initializing, topic, &name, partition);
@@ -80,7 +80,7 @@ impl StatePartitions {
     }
 
     /// Records that the share coordinator has deleted its state of a partition.
-    pub fn deleted(&mut self, topic: Uuid, partition: i32) {
+    pub(crate) fn deleted(&mut self, topic: Uuid, partition: i32) {
         remove(&mut self.initializing, topic, partition);
         // A member has subscribed again while the deletion was underway: the partition is initialized again.
         remove(&mut self.initialized, topic, partition);
@@ -90,7 +90,7 @@ impl StatePartitions {
     }
 
     /// Removes deleted topics. Returns whether there were any.
-    pub fn remove_named(&mut self, names: &BTreeSet<Str>) -> bool {
+    pub(crate) fn remove_named(&mut self, names: &BTreeSet<Str>) -> bool {
         let mut any = false;
         self.deleting.retain(|_, name| !names.contains(name));
         for topics in [&mut self.initializing, &mut self.initialized] {
@@ -126,12 +126,12 @@ impl StatePartitions {
     }
 
     /// Marks a partition as being initialized.
-    pub fn begin(&mut self, topic: Uuid, name: &Str, partition: i32) {
+    pub(crate) fn begin(&mut self, topic: Uuid, name: &Str, partition: i32) {
         add(&mut self.initializing, topic, name, partition);
     }
 
     /// Records that the share coordinator has initialized a partition, so that members may read it.
-    pub fn initialized(&mut self, topic: Uuid, partition: i32) {
+    pub(crate) fn initialized(&mut self, topic: Uuid, partition: i32) {
         if let Some(name) = remove(&mut self.initializing, topic, partition) {
             self.deleting.remove(&topic);
             add(&mut self.initialized, topic, &name, partition);
@@ -320,7 +320,7 @@ impl ShareGroup {
     }
 
     /// Applies a record of the log.
-    pub fn replay_states(&mut self, value: ShareGroupStatePartitionMetadataValue) {
+    pub(crate) fn replay_states(&mut self, value: ShareGroupStatePartitionMetadataValue) {
         let partitions = |topics: Vec<TopicPartitionsInfo>| -> PartitionsByTopicId {
             let topics = topics.into_iter();
             topics

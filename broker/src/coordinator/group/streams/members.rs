@@ -42,7 +42,7 @@ impl StreamsGroup {
     }
 
     /// Starts the sessions of all members after the group was loaded.
-    pub fn start(&mut self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &mut GroupContext<'_>) {
         self.times = cx.config.streams.times;
         self.endpoint_epoch = first_endpoint_epoch(cx);
         // A member without a record of its fields has left, or never joined.
@@ -69,7 +69,7 @@ impl StreamsGroup {
     }
 
     /// Removes a member whose session or revocation timer has fired.
-    pub fn on_timer(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
+    pub(crate) fn on_timer(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         if self.members.contains_key(member_id) {
             tracing::info!(group = %self.id, member = %member_id, "member of a streams group failed: its time is up");
             self.remove_member(member_id, cx);

@@ -22,16 +22,16 @@ mod topology;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use assignor::{TaskId, TaskRoles};
 use klamm_protocol::{ErrorCode, Str};
+use reconcile::CurrentAssignment;
+pub(super) use refused_topics::RefusedTopics;
+use topology::{PlannedSubtopology, Topology, TopologyNotReady};
 
 use super::consumer::MemoryAccount;
 use super::epochs::{FIRST_EPOCH, GroupEpochs};
 use super::sessions::StaticMembers;
 use crate::config::GroupTimes;
-use assignor::{TaskId, TaskRoles};
-use reconcile::CurrentAssignment;
-pub(super) use refused_topics::RefusedTopics;
-use topology::{PlannedSubtopology, Topology, TopologyNotReady};
 
 /// The fields that a member sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,7 +128,7 @@ pub(super) struct StreamsGroup {
 
 impl StreamsGroup {
     /// A group that never had members.
-    pub fn new(id: Str, memory: MemoryAccount) -> StreamsGroup {
+    pub(crate) fn new(id: Str, memory: MemoryAccount) -> StreamsGroup {
         StreamsGroup {
             id,
             epochs: GroupEpochs::at(FIRST_EPOCH),
@@ -151,7 +151,7 @@ impl StreamsGroup {
     }
 
     /// Kafka's name of its state.
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         if self.validated_epoch < 0 && !self.members.is_empty() {
             return "NotReady";
         }
@@ -160,13 +160,13 @@ impl StreamsGroup {
     }
 
     /// Whether members read a topic.
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         let topology = self.topology.as_ref().filter(|_| !self.members.is_empty());
         topology.is_some_and(|topology| topology.reader(topic).is_some())
     }
 
     /// The topics that members read.
-    pub fn input_topics(&self) -> impl Iterator<Item = &Str> {
+    pub(crate) fn input_topics(&self) -> impl Iterator<Item = &Str> {
         let topology = self.topology.iter().filter(|_| !self.members.is_empty());
         topology.flat_map(|topology| topology.input_topics())
     }
@@ -175,7 +175,7 @@ impl StreamsGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID.
-    pub fn check_member(&self, member_id: &str) -> Result<i32, ErrorCode> {
+    pub(crate) fn check_member(&self, member_id: &str) -> Result<i32, ErrorCode> {
         let member = self.members.get(member_id);
         member
             .map(|member| member.current.epoch)
@@ -187,7 +187,7 @@ impl StreamsGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, STALE_MEMBER_EPOCH.
-    pub fn check_commit<'a>(
+    pub(crate) fn check_commit<'a>(
         &self,
         member_id: &str,
         epoch: i32,

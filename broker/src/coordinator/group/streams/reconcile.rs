@@ -19,7 +19,7 @@ pub(in crate::coordinator::group) struct OwnedTask {
 
 impl OwnedTask {
     /// A task that a member gets in this epoch.
-    pub fn new(role: TaskRole, epoch: i32) -> OwnedTask {
+    pub(crate) fn new(role: TaskRole, epoch: i32) -> OwnedTask {
         let since = if role == TaskRole::Active { epoch } else { 0 };
         OwnedTask { role, since }
     }
@@ -42,7 +42,7 @@ pub(super) struct ReconcileInput<'a> {
 
 impl CurrentAssignment {
     /// Whether it runs a task, or may still run it.
-    pub fn runs(&self, task: &TaskId) -> bool {
+    pub(crate) fn runs(&self, task: &TaskId) -> bool {
         let held = [self.assigned.get(task), self.pending.get(task)];
         held.into_iter()
             .flatten()

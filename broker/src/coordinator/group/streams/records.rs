@@ -49,7 +49,7 @@ pub(in crate::coordinator::group) enum StreamsRecord {
 
 impl StreamsRecord {
     /// Whether the record is a tombstone.
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         matches!(
             self,
             StreamsRecord::Group(None)
@@ -276,7 +276,7 @@ impl From<StreamsGroupMemberMetadataValue> for MemberProfile {
 
 impl StreamsGroup {
     /// Applies a record. The derived fields are valid only after [`start`](Self::start).
-    pub fn replay(&mut self, record: StreamsRecord) {
+    pub(crate) fn replay(&mut self, record: StreamsRecord) {
         match record {
             StreamsRecord::Group(value) => {
                 self.epochs.group = value.as_ref().map_or(FIRST_EPOCH, |value| value.epoch);
@@ -360,7 +360,7 @@ impl StreamsGroup {
     }
 
     /// Deletes all records of the group.
-    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
+    pub(crate) fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.write_member_tombstones(member_id, cx);
         }

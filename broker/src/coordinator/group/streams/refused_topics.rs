@@ -17,7 +17,7 @@ pub(in crate::coordinator::group) struct RefusedTopics(BTreeMap<(Option<Str>, St
 
 impl RefusedTopics {
     /// Notes the reason for a topic.
-    pub fn add(&mut self, elapsed_ms: u64, group: Option<Str>, topic: Str, reason: String) {
+    pub(crate) fn add(&mut self, elapsed_ms: u64, group: Option<Str>, topic: Str, reason: String) {
         self.0.retain(|_, (until_ms, _)| *until_ms > elapsed_ms);
         if self.0.len() < TOPICS_MAX {
             self.0.insert((group, topic), (elapsed_ms + PAUSE_MS, reason));
@@ -25,7 +25,7 @@ impl RefusedTopics {
     }
 
     /// The reason, if the broker should not try again yet.
-    pub fn reason(&self, elapsed_ms: u64, group: &Str, topic: &Str) -> Option<&str> {
+    pub(crate) fn reason(&self, elapsed_ms: u64, group: &Str, topic: &Str) -> Option<&str> {
         let reason_for = |group| {
             let (until_ms, reason) = self.0.get(&(group, topic.clone()))?;
             (*until_ms > elapsed_ms).then_some(reason.as_str())

@@ -73,7 +73,7 @@ impl TopologyNotReady {
 
 impl Topology {
     /// A topology from the log.
-    pub fn new(mut value: StreamsGroupTopologyValue) -> Topology {
+    pub(crate) fn new(mut value: StreamsGroupTopologyValue) -> Topology {
         sort(&mut value.subtopologies);
         let mut readers = BTreeMap::new();
         let mut changelogs = BTreeSet::new();
@@ -95,29 +95,29 @@ impl Topology {
     }
 
     /// Whether it reads or writes this topic.
-    pub fn has(&self, topic: &str) -> bool {
+    pub(crate) fn has(&self, topic: &str) -> bool {
         self.readers.contains_key(topic) || self.changelogs.contains(topic)
     }
 
     /// The subtopology that reads this topic.
-    pub fn reader(&self, topic: &str) -> Option<&Str> {
+    pub(crate) fn reader(&self, topic: &str) -> Option<&Str> {
         self.readers.get(topic)
     }
 
     /// The name of a subtopology, if there is one.
-    pub fn subtopology_id(&self, name: &str) -> Option<&Str> {
+    pub(crate) fn subtopology_id(&self, name: &str) -> Option<&Str> {
         let subtopologies = &self.value.subtopologies;
         let at = subtopologies.binary_search_by(|subtopology| (*subtopology.subtopology_id).cmp(name));
         at.ok().map(|at| &subtopologies[at].subtopology_id)
     }
 
     /// The topics that it reads.
-    pub fn input_topics(&self) -> impl Iterator<Item = &Str> {
+    pub(crate) fn input_topics(&self) -> impl Iterator<Item = &Str> {
         self.readers.keys()
     }
 
     /// All its topics.
-    pub fn topics(&self) -> impl Iterator<Item = &Str> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Str> {
         self.readers.keys().chain(&self.changelogs)
     }
 
@@ -125,7 +125,10 @@ impl Topology {
     ///
     /// # Errors
     /// A topic is missing, or the partition counts do not fit together.
-    pub fn plan(&self, count: PartitionCountFn<'_>) -> Result<Vec<PlannedSubtopology>, TopologyNotReady> {
+    pub(crate) fn plan(
+        &self,
+        count: PartitionCountFn<'_>,
+    ) -> Result<Vec<PlannedSubtopology>, TopologyNotReady> {
         let subtopologies = &self.value.subtopologies;
         let mut internal = repartition_counts(subtopologies, count);
         let sources = subtopologies

@@ -17,12 +17,11 @@ use klamm_protocol::stored::consumer_protocol::{
 use klamm_protocol::{Str, Uuid};
 
 use super::world::TestTopics;
-use crate::coordinator::encoding::encode;
-use crate::coordinator::encoding::read_value;
+use crate::coordinator::encoding::{encode, read_value};
 use crate::coordinator::group::consumer::records::ConsumerRecord;
 
 /// The subscription of a classic consumer: its topics and, from version 1 on, its current partitions.
-pub fn subscription(topics: &[&str], owned: &[&str]) -> Bytes {
+pub(crate) fn subscription(topics: &[&str], owned: &[&str]) -> Bytes {
     let version = i16::from(!owned.is_empty());
     let subscription = ConsumerProtocolSubscription {
         topics: topics.iter().map(|topic| Str::from(*topic)).collect(),
@@ -33,7 +32,7 @@ pub fn subscription(topics: &[&str], owned: &[&str]) -> Bytes {
 }
 
 /// A leader's assignment for a member: partitions such as `t-0,t-1`, or any other text.
-pub fn assignment(text: &str) -> Bytes {
+pub(crate) fn assignment(text: &str) -> Bytes {
     if !text.contains('-') {
         return Bytes::copy_from_slice(text.as_bytes());
     }
@@ -53,7 +52,7 @@ fn places(words: &[&str]) -> Vec<TopicPartition> {
     places.collect()
 }
 
-pub fn show_assignment(bytes: &Bytes) -> String {
+pub(crate) fn show_assignment(bytes: &Bytes) -> String {
     let Ok(assignment) = read_value::<ConsumerProtocolAssignment>(bytes.clone()) else {
         return String::from_utf8_lossy(bytes).into_owned();
     };
@@ -65,7 +64,7 @@ pub fn show_assignment(bytes: &Bytes) -> String {
     format!("[{}]", places.collect::<Vec<_>>().join(" "))
 }
 
-pub fn beat(
+pub(crate) fn beat(
     group_id: Str,
     member_id: Str,
     member_epoch: i32,
@@ -106,7 +105,7 @@ pub fn beat(
 }
 
 /// Ids of test topics are made of the first letter of their names.
-pub fn show_places(topics: impl Iterator<Item = (Uuid, Vec<i32>)>) -> String {
+pub(crate) fn show_places(topics: impl Iterator<Item = (Uuid, Vec<i32>)>) -> String {
     let places = topics.flat_map(|(id, partitions)| {
         let topic = char::from(id.0[0]);
         partitions
@@ -116,7 +115,7 @@ pub fn show_places(topics: impl Iterator<Item = (Uuid, Vec<i32>)>) -> String {
     places.collect::<Vec<_>>().join(" ")
 }
 
-pub fn show_beat(response: &ConsumerGroupHeartbeatResponse) -> String {
+pub(crate) fn show_beat(response: &ConsumerGroupHeartbeatResponse) -> String {
     if !response.error_code.is_none() {
         return response.error_code.name().to_owned();
     }
@@ -137,7 +136,7 @@ pub fn show_beat(response: &ConsumerGroupHeartbeatResponse) -> String {
     )
 }
 
-pub fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> String {
+pub(crate) fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> String {
     if !group.error_code.is_none() {
         return format!("{}: {}", group.group_id, group.error_code.name());
     }
@@ -161,7 +160,7 @@ pub fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> Stri
     )
 }
 
-pub fn show_record(group: &Str, record: &ConsumerRecord, name: impl Fn(&Str) -> String) -> String {
+pub(crate) fn show_record(group: &Str, record: &ConsumerRecord, name: impl Fn(&Str) -> String) -> String {
     use ConsumerRecord::*;
     let what = match record {
         Group(Some(value)) => format!("epoch={}", value.epoch),

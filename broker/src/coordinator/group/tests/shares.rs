@@ -23,7 +23,7 @@ use crate::coordinator::share::{ShareState, StateKey, StateRequest, StateRespons
 
 /// A share coordinator, as far as groups notice it.
 #[derive(Default)]
-pub struct TestStates {
+pub(crate) struct TestStates {
     states: BTreeMap<StateKey, ShareState>,
     /// Whether it cannot be reached.
     pub fails: bool,
@@ -31,11 +31,11 @@ pub struct TestStates {
 
 impl TestStates {
     /// Where groups start in each partition.
-    pub fn starts(&self) -> Vec<i64> {
+    pub(crate) fn starts(&self) -> Vec<i64> {
         self.states.values().map(|state| state.start_offset).collect()
     }
 
-    pub fn submit(&mut self, key: StateKey, request: StateRequest) -> (StateKey, StateResponse) {
+    pub(crate) fn submit(&mut self, key: StateKey, request: StateRequest) -> (StateKey, StateResponse) {
         let known = self.states.get(&key).cloned();
         let state = match request {
             _ if self.fails => return (key, ErrorCode::COORDINATOR_NOT_AVAILABLE.into()),
@@ -64,7 +64,12 @@ impl TestStates {
     }
 }
 
-pub fn beat(group_id: Str, member_id: Str, member_epoch: i32, words: &BTreeMap<&str, &str>) -> GroupRequest {
+pub(crate) fn beat(
+    group_id: Str,
+    member_id: Str,
+    member_epoch: i32,
+    words: &BTreeMap<&str, &str>,
+) -> GroupRequest {
     let topics = words
         .get("topics")
         .copied()
@@ -84,14 +89,14 @@ pub fn beat(group_id: Str, member_id: Str, member_epoch: i32, words: &BTreeMap<&
     })
 }
 
-pub fn describe(group_id: Str) -> GroupRequest {
+pub(crate) fn describe(group_id: Str) -> GroupRequest {
     GroupRequest::ShareGroupDescribe(ShareGroupDescribeRequest {
         group_ids: vec![group_id],
         ..Default::default()
     })
 }
 
-pub fn describe_offsets(group_id: Str) -> GroupRequest {
+pub(crate) fn describe_offsets(group_id: Str) -> GroupRequest {
     GroupRequest::DescribeShareGroupOffsets(DescribeShareGroupOffsetsRequest {
         groups: vec![DescribeShareGroupOffsetsRequestGroup {
             group_id,
@@ -100,7 +105,7 @@ pub fn describe_offsets(group_id: Str) -> GroupRequest {
     })
 }
 
-pub fn alter_offsets(group_id: Str, places: Vec<(&str, i32, i64, i32)>) -> GroupRequest {
+pub(crate) fn alter_offsets(group_id: Str, places: Vec<(&str, i32, i64, i32)>) -> GroupRequest {
     let topics = places
         .into_iter()
         .map(|(topic, partition_index, start_offset, _)| {
@@ -119,7 +124,7 @@ pub fn alter_offsets(group_id: Str, places: Vec<(&str, i32, i64, i32)>) -> Group
     })
 }
 
-pub fn delete_offsets(group_id: Str, topics: &[&str]) -> GroupRequest {
+pub(crate) fn delete_offsets(group_id: Str, topics: &[&str]) -> GroupRequest {
     let topics = topics.iter().map(|topic| DeleteShareGroupOffsetsRequestTopic {
         topic_name: (*topic).into(),
     });
@@ -129,7 +134,7 @@ pub fn delete_offsets(group_id: Str, topics: &[&str]) -> GroupRequest {
     })
 }
 
-pub fn show(response: &GroupResponse, name: impl Fn(&Str) -> String) -> String {
+pub(crate) fn show(response: &GroupResponse, name: impl Fn(&Str) -> String) -> String {
     match response {
         GroupResponse::ShareGroupHeartbeat(response) => show_beat(response),
         GroupResponse::ShareGroupDescribe(response) => {
@@ -223,7 +228,7 @@ fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> String {
     format!("{}: {state} epoch={epoch} {assignor} {members}", group.group_id)
 }
 
-pub fn show_states(group: &Str, value: &Option<ShareGroupStatePartitionMetadataValue>) -> String {
+pub(crate) fn show_states(group: &Str, value: &Option<ShareGroupStatePartitionMetadataValue>) -> String {
     let Some(value) = value else {
         return format!("{group} has no states");
     };

@@ -27,7 +27,7 @@ fn info(name: &str) -> TopicInfo {
     }
 }
 
-pub fn application(reads: &str, epoch: i32) -> Topology {
+pub(crate) fn application(reads: &str, epoch: i32) -> Topology {
     let reader = Subtopology {
         subtopology_id: "0".into(),
         source_topics: vec![reads.into()],
@@ -61,7 +61,7 @@ fn tasks(words: &str, copies: bool) -> Vec<TaskIds> {
     tasks.collect()
 }
 
-pub fn beat(
+pub(crate) fn beat(
     group_id: Str,
     member_id: Str,
     member_epoch: i32,
@@ -97,7 +97,7 @@ pub fn beat(
     }
 }
 
-pub fn describe(group_id: Str) -> GroupRequest {
+pub(crate) fn describe(group_id: Str) -> GroupRequest {
     GroupRequest::StreamsGroupDescribe(StreamsGroupDescribeRequest {
         group_ids: vec![group_id],
         ..Default::default()
@@ -123,7 +123,7 @@ fn show_all(lists: [&[TaskIds]; 3]) -> String {
     tasks.collect::<Vec<_>>().join(" ")
 }
 
-pub fn show_beat(response: &StreamsGroupHeartbeatResponse) -> String {
+pub(crate) fn show_beat(response: &StreamsGroupHeartbeatResponse) -> String {
     if !response.error_code.is_none() {
         let message = response.error_message.as_deref().unwrap_or_default();
         return format!("{} {message}", response.error_code.name())
@@ -162,7 +162,7 @@ pub fn show_beat(response: &StreamsGroupHeartbeatResponse) -> String {
     format!("epoch={epoch}{tasks}{soon}{statuses}{endpoints}")
 }
 
-pub fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> String {
+pub(crate) fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> String {
     if !group.error_code.is_none() {
         return format!("{}: {}", group.group_id, group.error_code.name());
     }
@@ -199,7 +199,7 @@ pub fn show_group(group: &DescribedGroup, name: impl Fn(&Str) -> String) -> Stri
     )
 }
 
-pub fn show_record(group: &Str, record: &StreamsRecord, name: impl Fn(&Str) -> String) -> String {
+pub(crate) fn show_record(group: &Str, record: &StreamsRecord, name: impl Fn(&Str) -> String) -> String {
     let held = |lists: [&[stored::TaskIds]; 3]| {
         let lists = lists.into_iter().zip(["", "s", "w"]);
         let tasks = lists.flat_map(|(list, suffix)| {

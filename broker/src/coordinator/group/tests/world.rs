@@ -13,26 +13,25 @@ use crate::coordinator::group::{
     GroupCaller, GroupCoordinator, GroupCoordinatorConfig, GroupOutput, GroupRequest, GroupResponse,
     StateTask, TopicCatalog,
 };
-
 use crate::coordinator::partitions::{LoadedLog, PartitionLifecycle};
 use crate::coordinator::share::{StateKey, StateRequest};
 use crate::job::pattern::{Pattern, TopicSearch};
 use crate::{ConnectionId, Now, RequestId};
 
 /// When the tests' clocks begin, in milliseconds of the epoch.
-pub const START_UNIX_MS: i64 = 1_000_000;
+pub(crate) const START_UNIX_MS: i64 = 1_000_000;
 
 thread_local! {
     /// How often a topic was looked up by its name.
-    pub static LOOKUPS: Cell<usize> = const { Cell::new(0) };
+    pub(crate) static LOOKUPS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Topics and how many partitions they have: three, unless a test changes that. Ids are made of the first letter of the
 /// name.
-pub struct TestTopics(pub BTreeMap<String, i32>, GroupTimes, pub StreamsRules);
+pub(crate) struct TestTopics(pub BTreeMap<String, i32>, GroupTimes, pub StreamsRules);
 
 impl TestTopics {
-    pub fn id(name: &str) -> Uuid {
+    pub(crate) fn id(name: &str) -> Uuid {
         Uuid([name.bytes().next().unwrap_or(0); 16])
     }
 }
@@ -67,7 +66,7 @@ impl TopicCatalog for TestTopics {
 type HeldTask = (Str, StateTask, Vec<(StateKey, StateRequest)>);
 
 /// The coordinator and its surroundings.
-pub struct World {
+pub(crate) struct World {
     pub coordinator: GroupCoordinator,
     pub now: Now,
     pub topics: TestTopics,
@@ -96,7 +95,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(config: GroupCoordinatorConfig, seed: u64) -> World {
+    pub(crate) fn new(config: GroupCoordinatorConfig, seed: u64) -> World {
         let mut world = World {
             coordinator: GroupCoordinator::new(config.clone(), seed),
             now: Now {
@@ -129,7 +128,7 @@ impl World {
     }
 
     /// Asks as a client; the response comes now or later.
-    pub fn submit(&mut self, client: &str, version: i16, request: GroupRequest) -> RequestId {
+    pub(crate) fn submit(&mut self, client: &str, version: i16, request: GroupRequest) -> RequestId {
         let id = RequestId {
             connection: ConnectionId(1),
             sequence: self.next_sequence,
@@ -148,7 +147,7 @@ impl World {
     }
 
     /// Advances the clock, and fires each timer when it is due.
-    pub fn pass_ms(&mut self, ms: u64) {
+    pub(crate) fn pass_ms(&mut self, ms: u64) {
         let end_ms = self.now.elapsed_ms + ms;
         while let Some(due_ms) = self
             .coordinator
@@ -171,7 +170,7 @@ impl World {
     }
 
     /// Commits what was held.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.held = false;
         for (partition, log) in &self.logs {
             self.committed.insert(*partition, log.len());
@@ -182,14 +181,14 @@ impl World {
 
     /// Drops the partitions and loads them from their logs, as after a crash or a failed append. What was not
     /// committed may be lost or not; here it is not.
-    pub fn load_all(&mut self) {
+    pub(crate) fn load_all(&mut self) {
         for partition in self.logs.keys().copied().collect::<Vec<_>>() {
             self.load(partition);
         }
     }
 
     /// All partitions lose what was not committed, and are loaded again.
-    pub fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         for (partition, log) in &mut self.logs {
             log.truncate(self.committed.get(partition).copied().unwrap_or(0));
         }
@@ -198,7 +197,7 @@ impl World {
     }
 
     /// Drops a partition and loads it from its log.
-    pub fn load(&mut self, partition: i32) {
+    pub(crate) fn load(&mut self, partition: i32) {
         let load = self.coordinator.partitions.start_loading(partition);
         let log = &self.logs[&partition];
         for batch in log {
@@ -215,7 +214,7 @@ impl World {
     }
 
     /// A coordinator that knows only what the logs say.
-    pub fn reloaded(&self) -> World {
+    pub(crate) fn reloaded(&self) -> World {
         let mut other = World::new(self.config.clone(), 1);
         other.now = self.now;
         other.logs = self.logs.clone();
@@ -224,7 +223,7 @@ impl World {
     }
 
     /// Handles the coordinator's output until there is none.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         loop {
             if !self.holds_states {
                 for (group, task, asked) in std::mem::take(&mut self.held_states) {
@@ -289,7 +288,7 @@ impl World {
     }
 
     /// Creates or enlarges a topic; 0 partitions delete it.
-    pub fn set_topic(&mut self, name: &str, partitions: i32) {
+    pub(crate) fn set_topic(&mut self, name: &str, partitions: i32) {
         match partitions {
             0 => drop(self.topics.0.remove(name)),
             _ => drop(self.topics.0.insert(name.to_owned(), partitions)),
@@ -310,7 +309,7 @@ impl World {
     }
 
     /// All records of all logs, in order for each partition.
-    pub fn records(&self) -> Vec<GroupLogRecord> {
+    pub(crate) fn records(&self) -> Vec<GroupLogRecord> {
         let batches = self.logs.values().flatten();
         let records = batches.flat_map(|batch| batch.records(INFLATE_LIMIT_BYTES).unwrap());
         records

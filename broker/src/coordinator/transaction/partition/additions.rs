@@ -44,7 +44,7 @@ pub(crate) enum PartitionAddition {
 
 impl PartitionAddition {
     /// AddOffsetsToTxn, which adds the `partition` of `__consumer_offsets` that stores the group.
-    pub fn of_offsets(
+    pub(crate) fn of_offsets(
         to: TransactionCaller,
         request: AddOffsetsToTxnRequest,
         partition: i32,
@@ -131,7 +131,7 @@ struct MarkerWait {
 impl HeldAdditions {
     /// Holds the additions for an id whose transaction has just been decided. The deadline counts from the decision, so
     /// a transaction whose markers are stuck does not keep the connections of other brokers busy.
-    pub fn begin_wait(&mut self, id: &Str, now: Now, wait_ms: u64) {
+    pub(crate) fn begin_wait(&mut self, id: &Str, now: Now, wait_ms: u64) {
         if wait_ms > 0 {
             let deadline_ms = now.elapsed_ms + wait_ms.min(HOLD_MS_MAX);
             let id = id.detached();
@@ -147,11 +147,11 @@ impl HeldAdditions {
         }
     }
 
-    pub fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.deadlines.first_ms()
     }
 
-    pub fn fail_all(self, error: ErrorCode) -> impl Iterator<Item = TransactionReply> {
+    pub(crate) fn fail_all(self, error: ErrorCode) -> impl Iterator<Item = TransactionReply> {
         let additions = self.by_id.into_values().flat_map(|wait| wait.additions);
         additions.map(move |addition| addition.into_reply(Err(error)))
     }
@@ -159,7 +159,7 @@ impl HeldAdditions {
 
 impl TransactionPartition {
     /// Adds or verifies partitions. An addition may first wait for the previous transaction's markers.
-    pub fn add_partitions(&mut self, now: Now, addition: PartitionAddition) {
+    pub(crate) fn add_partitions(&mut self, now: Now, addition: PartitionAddition) {
         let result = match addition.request() {
             Some(request) => {
                 if !request.verify_only

@@ -11,12 +11,12 @@ use crate::{ConnectionId, Now};
 const EXPIRY_SLACK_MS: i64 = 3_600_000;
 
 impl TransactionPartition {
-    pub fn hold_id(&mut self, connection: ConnectionId, id: &Str) {
+    pub(crate) fn hold_id(&mut self, connection: ConnectionId, id: &Str) {
         self.set_connection(id, Some(connection), |held_by| held_by != Some(connection));
     }
 
     /// Lets an id become idle, unless a newer producer holds it.
-    pub fn release_id(&mut self, connection: ConnectionId, id: &Str) {
+    pub(crate) fn release_id(&mut self, connection: ConnectionId, id: &Str) {
         self.set_connection(id, None, |held_by| held_by == Some(connection));
     }
 
@@ -38,12 +38,12 @@ impl TransactionPartition {
     }
 
     /// The earliest [`Transaction::idle_since_ms`] of its ids.
-    pub fn first_idle_ms(&self) -> Option<i64> {
+    pub(crate) fn first_idle_ms(&self) -> Option<i64> {
         self.memory.first_idle_id().map(|idle| idle.since_ms)
     }
 
     /// Deletes the id that has been idle longest, as its expiry would. Returns when it was last used.
-    pub fn forget_first_idle_id(&mut self, now: Now) -> Option<i64> {
+    pub(crate) fn forget_first_idle_id(&mut self, now: Now) -> Option<i64> {
         let id = self.memory.first_idle_id()?.id.clone();
         let transaction = self.transactions.remove(&id).expect("every idle id has a state");
         assert!(!transaction.is_open(), "an open transaction is never forgotten");

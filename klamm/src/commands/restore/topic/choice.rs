@@ -19,13 +19,13 @@ use crate::commands::restore::backups::BackupSelector;
 use crate::commands::restore::required_settings::own_setting;
 
 /// A backup that is ready to be read, and the names of the topics that come from it.
-pub struct ChosenBackup {
+pub(crate) struct ChosenBackup {
     pub backup: Backup,
     pub topics: BTreeSet<String>,
 }
 
 /// The selected topics of a bucket.
-pub struct FoundTopics {
+pub(crate) struct FoundTopics {
     selection: TopicSelection,
     backups: Vec<ChosenBackup>,
     /// For each name, the topics that have had it, each with the line that offers its last backup. A producer that still runs
@@ -38,7 +38,7 @@ fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
 }
 
 /// Searches `all` backups at `url`. Fails if a pattern of `--topic` matches nothing.
-pub fn find(
+pub(crate) fn find(
     arguments: &Restore,
     (store, url): (&Arc<Store>, &str),
     all: &[BackupName],
@@ -130,7 +130,7 @@ impl FoundTopics {
     }
 
     /// Leaves out the topics that a pattern matches and that the running cluster has, and prepares the backups of the others.
-    pub fn choose(
+    pub(crate) fn choose(
         mut self,
         arguments: &Restore,
         exists: impl Fn(&str) -> bool,

@@ -25,7 +25,7 @@ const NOT_RESTORED: [&str; 3] = [
 const TIER_SETTINGS: [&str; 2] = ["remote.", "local.retention."];
 
 /// The ids of the cluster's brokers, also of those that are down, in ascending order.
-pub async fn brokers(admin: &Admin) -> Result<Vec<i32>, Error> {
+pub(crate) async fn brokers(admin: &Admin) -> Result<Vec<i32>, Error> {
     let request = DescribeClusterRequest {
         include_fenced_brokers: true,
         ..DescribeClusterRequest::default()
@@ -54,7 +54,7 @@ pub async fn brokers(admin: &Admin) -> Result<Vec<i32>, Error> {
 }
 
 /// The replicas that the restore of a whole cluster with these brokers gives each partition, by topic.
-pub fn replicas(backup: &Backup, brokers: &[i32]) -> Result<BTreeMap<Str, Vec<Vec<i32>>>, Failure> {
+pub(crate) fn replicas(backup: &Backup, brokers: &[i32]) -> Result<BTreeMap<Str, Vec<Vec<i32>>>, Failure> {
     let cluster = NewCluster {
         nonce: 0,
         voters: Vec::new(),
@@ -64,13 +64,13 @@ pub fn replicas(backup: &Backup, brokers: &[i32]) -> Result<BTreeMap<Str, Vec<Ve
     cluster.replicas(backup).map_err(to_failure)
 }
 
-pub fn replication_factor(topic: &NewTopic) -> usize {
+pub(crate) fn replication_factor(topic: &NewTopic) -> usize {
     let assigned = topic.assignment.first().map(Vec::len);
     assigned.unwrap_or(topic.replication_factor.unwrap_or(1).unsigned_abs().into())
 }
 
 /// A mirror that the cluster would create, with as many of the `replicas` and of the old settings as it accepts.
-pub async fn plan(
+pub(crate) async fn plan(
     admin: &Admin,
     topic: &RestoredTopic<'_>,
     replicas: Vec<Vec<i32>>,
@@ -216,7 +216,7 @@ async fn request(admin: &Admin, new: &NewTopic, only_validates: bool) -> Result<
 }
 
 /// Returns the id of the new topic.
-pub async fn create(admin: &Admin, new: &NewTopic) -> Result<Uuid, Error> {
+pub(crate) async fn create(admin: &Admin, new: &NewTopic) -> Result<Uuid, Error> {
     request(admin, new, false).await?;
     // Brokers other than the one that responded may not know the topic yet.
     for _ in 0..50 {

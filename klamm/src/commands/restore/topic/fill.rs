@@ -19,7 +19,7 @@ use super::to_failure;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Reads all records of a topic, so that [`Backup::losses`] has its missing and damaged objects.
-pub fn verify(backup: &Backup, topic: &TopicCreated, progress: &Progress) -> Result<(), Failure> {
+pub(crate) fn verify(backup: &Backup, topic: &TopicCreated, progress: &Progress) -> Result<(), Failure> {
     progress
         .all
         .store(backup.bytes_of(topic).map_err(to_failure)?, Ordering::Relaxed);
@@ -34,7 +34,7 @@ pub fn verify(backup: &Backup, topic: &TopicCreated, progress: &Progress) -> Res
 }
 
 /// Fails if the user may not write into a mirror. The request names no topic, so it changes nothing.
-pub async fn check_right(cluster: &Cluster) -> Result<(), Error> {
+pub(crate) async fn check_right(cluster: &Cluster) -> Result<(), Error> {
     let code = cluster
         .call_any(&MirrorRecordsRequest::default())
         .await?
@@ -50,7 +50,7 @@ pub async fn check_right(cluster: &Cluster) -> Result<(), Error> {
 }
 
 /// Writes the records of a backup's topic into a mirror.
-pub fn fill(
+pub(crate) fn fill(
     runtime: &Runtime,
     cluster: &Cluster,
     (backup, topic): (&Backup, &TopicCreated),

@@ -22,7 +22,7 @@ use crate::commands::restore::required_settings::own_setting;
 const NO_PARTITION: i32 = i32::MAX;
 
 /// Reads the offsets of all groups.
-pub fn read(backup: &Backup) -> Result<CoordinatorReader, Failure> {
+pub(crate) fn read(backup: &Backup) -> Result<CoordinatorReader, Failure> {
     let mut reader = CoordinatorReader::default();
     for topic in backup
         .topics
@@ -41,7 +41,11 @@ pub fn read(backup: &Backup) -> Result<CoordinatorReader, Failure> {
 }
 
 /// Takes the groups that cannot get their offsets out of the plans, and names them.
-pub async fn check(admin: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Findings) -> Result<(), Error> {
+pub(crate) async fn check(
+    admin: &Admin,
+    plans: &mut [TopicPlan<'_>],
+    findings: &mut Findings,
+) -> Result<(), Error> {
     let listings = BTreeMap::from_iter(
         admin
             .groups()
@@ -111,7 +115,7 @@ async fn obstacle(
 }
 
 /// Commits the offsets of a plan's groups. Returns a line for each group that refuses them.
-pub async fn commit(admin: &Admin, plan: &TopicPlan<'_>, topic_id: Uuid) -> Vec<String> {
+pub(crate) async fn commit(admin: &Admin, plan: &TopicPlan<'_>, topic_id: Uuid) -> Vec<String> {
     let cluster = ClientAccess::of(admin.cluster().clone());
     let mut failures = Vec::new();
     for group in &plan.groups {

@@ -64,7 +64,7 @@ fn to_failure(error: RestoreError) -> Failure {
 }
 
 /// Restores the chosen topics from `all` backups at `url`.
-pub fn restore(
+pub(crate) fn restore(
     arguments: &Restore,
     (store, url): (&Arc<Store>, &str),
     all: &[BackupName],

@@ -12,7 +12,7 @@ const GRACE_MS: i64 = 86_400_000;
 
 /// The age and size of a topic, to which the retention limits apply.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Extent {
+pub(crate) struct Extent {
     /// The timestamp of the oldest batch.
     pub oldest_ms: Option<i64>,
     /// The size of the largest partition.
@@ -28,11 +28,11 @@ struct Limit {
 }
 
 /// The limits of a topic that is being filled.
-pub struct Retention(Vec<Limit>);
+pub(crate) struct Retention(Vec<Limit>);
 
 impl Retention {
     /// Switches the limits of a new topic off.
-    pub async fn suspend(admin: &Admin, topic: &Str) -> Result<Retention, Error> {
+    pub(crate) async fn suspend(admin: &Admin, topic: &Str) -> Result<Retention, Error> {
         let resource = ConfigResource::Topic(topic.clone());
         let mut entries = admin.configs(&resource, None, false).await;
         // The broker that gets the request may not know the topic yet.
@@ -72,7 +72,12 @@ impl Retention {
     }
 
     /// The changes that switch the harmless limits on again, and the user's commands for the others.
-    pub fn resume(&self, topic: &str, extent: Extent, now_ms: i64) -> (Vec<ConfigChange>, Vec<String>) {
+    pub(crate) fn resume(
+        &self,
+        topic: &str,
+        extent: Extent,
+        now_ms: i64,
+    ) -> (Vec<ConfigChange>, Vec<String>) {
         let (mut changes, mut commands) = (Vec::new(), Vec::new());
         for &Limit {
             setting,

@@ -13,7 +13,7 @@ use crate::commands::restore::tables::TABLE;
 
 /// The table of one restored topic.
 #[derive(Default)]
-pub struct TablePlan {
+pub(crate) struct TablePlan {
     /// The value of `klamm.table`, if it is to be switched on.
     mode: Option<String>,
     /// The table that the topic continues.
@@ -23,7 +23,7 @@ pub struct TablePlan {
 }
 
 /// Fills in the plans' tables.
-pub async fn plan(admin: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Findings) {
+pub(crate) async fn plan(admin: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Findings) {
     let listed = klamm_tables::Admin::new(admin.cluster().clone()).list().await;
     for TopicPlan {
         topic,
@@ -97,7 +97,7 @@ pub async fn plan(admin: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Fin
 
 impl TablePlan {
     /// The changes that give the complete topic its table.
-    pub fn changes(&self, topic: &RestoredTopic<'_>, topic_id: Uuid) -> Vec<ConfigChange> {
+    pub(crate) fn changes(&self, topic: &RestoredTopic<'_>, topic_id: Uuid) -> Vec<ConfigChange> {
         let mut settings = match &self.continued {
             Some(continued) => continuation(continued, topic_id, &topic.ends),
             None => Vec::from_iter(self.mode.iter().map(|mode| (TABLE.into(), (&**mode).into()))),

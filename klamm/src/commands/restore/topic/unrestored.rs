@@ -20,7 +20,7 @@ use crate::commands::restore::schema_ids;
 /// The beginnings of the brokers' settings that decide which records a topic accepts and keeps.
 const TOPIC_DEFAULTS: [&str; 4] = ["log.", "message.max.bytes", "min.insync.replicas", "compression."];
 
-pub fn check(
+pub(crate) fn check(
     target: &TargetCluster,
     backup: &Backup,
     plans: &[TopicPlan<'_>],

@@ -11,13 +11,13 @@ const JSON: &str = "application/json";
 
 /// A global id is that of one version of an artifact. A content id is shared by all versions with the same text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum IdKind {
+pub(crate) enum IdKind {
     Global,
     Content,
 }
 
 impl IdKind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             IdKind::Global => "globalId",
             IdKind::Content => "contentId",
@@ -27,25 +27,25 @@ impl IdKind {
 
 /// The id by which a record refers to its schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SchemaId(pub IdKind, pub i64);
+pub(crate) struct SchemaId(pub IdKind, pub i64);
 
 impl SchemaId {
     fn path(self) -> String {
         format!("/ids/{}s/{}", self.0.name(), self.1)
     }
 
-    pub async fn text(self, registry: &mut Registry) -> Result<String, ConnectError> {
+    pub(crate) async fn text(self, registry: &mut Registry) -> Result<String, ConnectError> {
         registry.text(&self.path(), None).await
     }
 
     /// Its text and references, in the form that Confluent's API has for them.
-    pub async fn schema(self, registry: &mut Registry) -> Result<Json, ConnectError> {
+    pub(crate) async fn schema(self, registry: &mut Registry) -> Result<Json, ConnectError> {
         described(registry, &self.path(), "").await
     }
 }
 
 #[derive(Debug)]
-pub struct Api {
+pub(crate) struct Api {
     pub is_v2: bool,
     /// The kind of id that written records have.
     pub kind: IdKind,
@@ -62,7 +62,7 @@ impl Api {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid address or certificate.
-    pub fn from_settings(
+    pub(crate) fn from_settings(
         settings: &Settings,
         part: &'static str,
         artifact_type: &'static str,
@@ -119,7 +119,12 @@ impl Api {
     }
 
     /// The id of a topic's schema. Registers it, or looks it up if the converter may not register any.
-    pub async fn id_of(&self, registry: &mut Registry, topic: &str, text: &str) -> Result<i64, ConnectError> {
+    pub(crate) async fn id_of(
+        &self,
+        registry: &mut Registry,
+        topic: &str,
+        text: &str,
+    ) -> Result<i64, ConnectError> {
         let artifact = self
             .artifact
             .clone()
@@ -169,7 +174,11 @@ impl Api {
     }
 
     /// As [`SchemaId::schema`], for one of those references.
-    pub async fn referenced(&self, registry: &mut Registry, reference: &Json) -> Result<Json, ConnectError> {
+    pub(crate) async fn referenced(
+        &self,
+        registry: &mut Registry,
+        reference: &Json,
+    ) -> Result<Json, ConnectError> {
         let part = |name: &str, usual: &str| escaped(reference[name].as_str().unwrap_or(usual));
         let (group, artifact) = (part("groupId", "default"), part("artifactId", ""));
         let path = format!(

@@ -5,16 +5,16 @@ use super::{apicurio, cloud_events, registry, registry_converter};
 use crate::names::{self, ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
 use crate::settings::{RawConfig, SettingTables, below};
 
-pub const CLOUD_EVENTS: &str = "io.debezium.converters.CloudEventsConverter";
+pub(crate) const CLOUD_EVENTS: &str = "io.debezium.converters.CloudEventsConverter";
 
 /// Debezium's converters for the payloads of an outbox. The second is the later name of the first.
-pub const BINARY: [&str; 2] = [
+pub(crate) const BINARY: [&str; 2] = [
     "io.debezium.converters.BinaryDataConverter",
     "io.debezium.converters.ByteArrayConverter",
 ];
 
 /// Their setting for the converter of all that is not bytes. Its own settings stand below this name.
-pub const DELEGATE: &str = "delegate.converter.type";
+pub(crate) const DELEGATE: &str = "delegate.converter.type";
 
 /// A class, its settings, and its other names.
 type Class = (&'static str, SettingTables, &'static [&'static [NameRule]]);
@@ -242,11 +242,11 @@ fn review_avro_events(options: &RawConfig) -> Vec<ConfigFinding> {
 }
 
 /// Whether the settings of a converter name a registry for Confluent's classes, and none for Apicurio's.
-pub fn has_only_confluents_url(options: &RawConfig) -> bool {
+pub(crate) fn has_only_confluents_url(options: &RawConfig) -> bool {
     options.contains_key("schema.registry.url") && !options.contains_key("apicurio.registry.url")
 }
 
 /// Whether a class is one of [`BINARY`]. Without a package, `ByteArrayConverter` is Kafka's.
-pub fn is_binary(class: &str) -> bool {
+pub(crate) fn is_binary(class: &str) -> bool {
     names::is_class(class, BINARY[0]) || class == BINARY[1]
 }

@@ -19,7 +19,7 @@ use crate::data::{Data, Field, Kind, Schema, Value};
 use crate::names::NameRule;
 use crate::settings::{RawConfig, Setting, Settings, Type, below, items};
 
-pub const SETTINGS: &[Setting] = &[
+pub(crate) const SETTINGS: &[Setting] = &[
     Setting::new("serializer.type", Type::Text, "json", "The format of events.").one_of(&["json", "avro"]),
     Setting::new(
         "data.serializer.type",
@@ -50,18 +50,18 @@ pub const SETTINGS: &[Setting] = &[
 ];
 
 /// The names for data in Avro. Those below `avro.` are the settings of `AvroConverter`.
-pub const AVRO_DATA: &[NameRule] = &[
+pub(crate) const AVRO_DATA: &[NameRule] = &[
     NameRule::served("avro.*"),
     NameRule::without_effect("json.schemas.enable json.decimal.format", "the data is in Avro"),
 ];
 
 /// The names for events in Avro.
-pub const AVRO_EVENTS: &[NameRule] = &[
+pub(crate) const AVRO_EVENTS: &[NameRule] = &[
     NameRule::served("schema.cloudevents.name"),
     NameRule::refused("schema.name.adjustment.mode", "set schema.cloudevents.name").unless(&["none"]),
 ];
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "schema.cloudevents.name schema.name.adjustment.mode schemas.enable",
         "events in JSON have no schema of their own",
@@ -79,7 +79,7 @@ pub const NAMES: &[NameRule] = &[
 ];
 
 /// Whether `serializer.type` or `data.serializer.type` asks for Avro.
-pub fn is_avro(options: &RawConfig, name: &str) -> bool {
+pub(crate) fn is_avro(options: &RawConfig, name: &str) -> bool {
     options
         .get(name)
         .is_some_and(|value| value.trim().eq_ignore_ascii_case("avro"))
@@ -90,7 +90,7 @@ type Attribute = (String, Option<String>, bool);
 
 /// Encodes and decodes events.
 #[derive(Debug)]
-pub struct CloudEvents {
+pub(crate) struct CloudEvents {
     data: JsonConverter,
     /// `None` if the data is JSON.
     avro: Option<Box<Avro>>,
@@ -103,7 +103,7 @@ pub struct CloudEvents {
 impl CloudEvents {
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(options: &RawConfig) -> Result<CloudEvents, ConnectError> {
+    pub(crate) fn from_config(options: &RawConfig) -> Result<CloudEvents, ConnectError> {
         let settings = Settings::check(&[SETTINGS], options)?;
         let has_schemas = settings.flag("json.schemas.enable");
         let numeric = settings
@@ -120,7 +120,7 @@ impl CloudEvents {
 
     /// # Errors
     /// Those of the registry, and if the value is no change event. Debezium writes null then, which loses the value.
-    pub async fn write(&self, topic: &str, change: &Data) -> Result<Option<Bytes>, ConnectError> {
+    pub(crate) async fn write(&self, topic: &str, change: &Data) -> Result<Option<Bytes>, ConnectError> {
         let name = change.schema.as_ref().and_then(|schema| schema.name.as_deref());
         // Heartbeats, the bounds of transactions and schema changes have no event.
         if change.value.is_null()
@@ -172,7 +172,7 @@ impl CloudEvents {
     ///
     /// # Errors
     /// Those of the registry, and if the bytes are no CloudEvent.
-    pub async fn read(&self, bytes: &Bytes, header: Option<&[u8]>) -> Result<Data, ConnectError> {
+    pub(crate) async fn read(&self, bytes: &Bytes, header: Option<&[u8]>) -> Result<Data, ConnectError> {
         if let Some(avro) = self.avro.as_ref().filter(|avro| avro.has_events) {
             return avro.read_event(bytes, header).await;
         }

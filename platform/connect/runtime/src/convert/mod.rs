@@ -25,7 +25,7 @@ use crate::settings::{RawConfig, Settings, below};
 
 /// Encodes and decodes values.
 #[derive(Debug)]
-pub enum Converter {
+pub(crate) enum Converter {
     /// `org.apache.kafka.connect.json.JsonConverter`.
     Json(JsonConverter),
     /// `io.confluent.connect.avro.AvroConverter`.
@@ -47,7 +47,7 @@ impl Converter {
     ///
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn of(raw_config: &RawConfig, role: &str) -> Result<Converter, ConnectError> {
+    pub(crate) fn of(raw_config: &RawConfig, role: &str) -> Result<Converter, ConnectError> {
         let class = raw_config.get(role).map_or("JsonConverter", |class| class.trim());
         let options = below(raw_config, &format!("{role}."));
         let registered = |language, tables| {
@@ -91,7 +91,7 @@ impl Converter {
     ///
     /// # Errors
     /// [`ConnectError::Record`], or an error of the schema registry.
-    pub async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
+    pub(crate) async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
         let wrong = |expected: &str| {
             let what = data.value.kind();
             ConnectError::Record(format!(
@@ -118,7 +118,7 @@ impl Converter {
     ///
     /// # Errors
     /// As [`Converter::write`].
-    pub async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
+    pub(crate) async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
         let of = |kind, value| Ok(Data::new(Schema::new(kind).optional(true).into(), value));
         match (self, bytes) {
             (Converter::Json(json), bytes) => json
@@ -148,7 +148,7 @@ impl Converter {
 
 /// A task's converter. Programs match on [`Converter`], so further classes are added here.
 #[derive(Debug)]
-pub enum Codec {
+pub(crate) enum Codec {
     Converter(Converter),
     CloudEvents(CloudEvents),
     /// Bytes as they are, and all else by a delegate.
@@ -161,7 +161,7 @@ pub enum Codec {
 
 impl Codec {
     /// As [`Converter::of`].
-    pub fn from_config(raw_config: &RawConfig, role: &str) -> Result<Codec, ConnectError> {
+    pub(crate) fn from_config(raw_config: &RawConfig, role: &str) -> Result<Codec, ConnectError> {
         let class = raw_config.get(role).map_or("", |class| class.trim());
         if classes::is_binary(class) {
             let role = format!("{role}.{}", classes::DELEGATE);
@@ -209,7 +209,7 @@ impl Codec {
     }
 
     /// As [`Converter::write`]. A converter may add headers that name the schema.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         topic: &str,
         data: &Data,
@@ -234,7 +234,7 @@ impl Codec {
     }
 
     /// As [`Converter::read`], for a record whose headers may name the schema. `name` is that of Confluent's header.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         bytes: Option<&Bytes>,
         headers: &Headers,
@@ -265,7 +265,7 @@ impl Codec {
     }
 
     /// Gives the invalid text in bytes that could not be read replacement characters; `None` if they have none.
-    pub fn repair_text(&self, bytes: &[u8], is_key: bool) -> Option<Bytes> {
+    pub(crate) fn repair_text(&self, bytes: &[u8], is_key: bool) -> Option<Bytes> {
         match self {
             Codec::Converter(Converter::Text) => Some(replaced(bytes, is_key).into()),
             Codec::Converter(Converter::Json(_) | Converter::JsonSchema(_))
@@ -281,7 +281,7 @@ impl Codec {
 
     /// Completes the error about bytes that could not be read with the settings that can read them. `part` is `key` or
     /// `value`.
-    pub fn advise(&self, part: &str, bytes: &[u8], problem: &str) -> String {
+    pub(crate) fn advise(&self, part: &str, bytes: &[u8], problem: &str) -> String {
         // The library's advice does not know which converter has failed.
         let problem = problem
             .split(". Set schemas.enable=false")
@@ -322,7 +322,7 @@ impl Codec {
 ///
 /// # Errors
 /// [`ConnectError::Record`] if the value does not fit its schema.
-pub fn text_of(data: &Data) -> Result<String, ConnectError> {
+pub(crate) fn text_of(data: &Data) -> Result<String, ConnectError> {
     match &data.value {
         Value::String(text) => Ok(text.to_string()),
         _ => {

@@ -18,7 +18,7 @@ use crate::tls::encrypted;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings of converters with schemas, below `key.converter.` and `value.converter.`.
-pub const SETTINGS: &[Setting] = &[
+pub(crate) const SETTINGS: &[Setting] = &[
     Setting::required(
         "schema.registry.url",
         Type::List,
@@ -97,7 +97,7 @@ const TOPIC_NAMES: &str = "io.confluent.kafka.serializers.subject.TopicNameStrat
 ///
 /// # Errors
 /// As [`Settings::check`].
-pub fn settings(tables: SettingTables, mut options: RawConfig) -> Result<Settings, ConnectError> {
+pub(crate) fn settings(tables: SettingTables, mut options: RawConfig) -> Result<Settings, ConnectError> {
     if let Some(login) = options.remove("schema.registry.basic.auth.user.info") {
         options.entry("basic.auth.user.info".to_owned()).or_insert(login);
     }
@@ -105,7 +105,7 @@ pub fn settings(tables: SettingTables, mut options: RawConfig) -> Result<Setting
 }
 
 /// What a POST request sends.
-pub struct PostRequest {
+pub(crate) struct PostRequest {
     kind: &'static str,
     pub headers: Vec<(&'static str, String)>,
     pub body: Bytes,
@@ -113,7 +113,7 @@ pub struct PostRequest {
 
 impl PostRequest {
     /// `kind` is the body's media type.
-    pub fn new(kind: &'static str, body: String) -> PostRequest {
+    pub(crate) fn new(kind: &'static str, body: String) -> PostRequest {
         PostRequest {
             kind,
             headers: Vec::new(),
@@ -132,7 +132,7 @@ struct RegistryEndpoint {
 
 /// A client for a schema registry, with failover between its addresses.
 #[derive(Debug)]
-pub struct Registry {
+pub(crate) struct Registry {
     endpoints: Vec<RegistryEndpoint>,
     /// The index of the endpoint that responded last.
     current: usize,
@@ -143,7 +143,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid address or certificate.
-    pub fn from_settings(settings: &Settings) -> Result<Registry, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<Registry, ConnectError> {
         let urls = settings.list("schema.registry.url");
         let endpoints = urls.into_iter().map(|url| endpoint(url, settings));
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
@@ -158,7 +158,7 @@ impl Registry {
     }
 
     /// As [`Registry::text`], for a response in JSON.
-    pub async fn request(
+    pub(crate) async fn request(
         &mut self,
         path: &str,
         post: Option<PostRequest>,
@@ -170,7 +170,11 @@ impl Registry {
     ///
     /// # Errors
     /// The registry's error, or [`ConnectError::Unavailable`] if no address responds.
-    pub async fn text(&mut self, path: &str, post: Option<PostRequest>) -> Result<String, ConnectError> {
+    pub(crate) async fn text(
+        &mut self,
+        path: &str,
+        post: Option<PostRequest>,
+    ) -> Result<String, ConnectError> {
         let mut tried = 1;
         loop {
             let endpoint = &mut self.endpoints[self.current];

@@ -17,7 +17,7 @@ use crate::http::escaped;
 use crate::settings::{Setting, Settings, Type};
 
 /// The own settings of `AvroConverter`.
-pub const AVRO: &[Setting] = &[Setting::new(
+pub(crate) const AVRO: &[Setting] = &[Setting::new(
     "enhanced.avro.schema.support",
     Type::Boolean,
     "false",
@@ -26,7 +26,7 @@ pub const AVRO: &[Setting] = &[Setting::new(
 .one_of(&["false"])];
 
 /// The own settings of `JsonSchemaConverter`.
-pub const JSON_SCHEMA: &[Setting] = &[Setting::new(
+pub(crate) const JSON_SCHEMA: &[Setting] = &[Setting::new(
     "decimal.format",
     Type::Text,
     "BASE64",
@@ -35,7 +35,7 @@ pub const JSON_SCHEMA: &[Setting] = &[Setting::new(
 .one_of(&["BASE64", "NUMERIC"])];
 
 /// The own settings of `ProtobufConverter`.
-pub const PROTOBUF: &[Setting] = &[
+pub(crate) const PROTOBUF: &[Setting] = &[
     Setting::new(
         "optional.for.nullables",
         Type::Boolean,
@@ -67,7 +67,7 @@ const REFERENCES_MAX: usize = 1000;
 
 /// Converts either keys or values.
 #[derive(Debug)]
-pub struct RegistryConverter {
+pub(crate) struct RegistryConverter {
     language: SchemaType,
     options: ConverterOptions,
     api: Api,
@@ -101,7 +101,7 @@ impl<T> Default for TopicSchemaCache<T> {
 }
 
 impl<T: Clone> TopicSchemaCache<T> {
-    pub fn get(&self, topic: &str, schema: &Arc<Schema>) -> Option<T> {
+    pub(crate) fn get(&self, topic: &str, schema: &Arc<Schema>) -> Option<T> {
         let entries = lock(&self.0);
         let found = entries
             .iter()
@@ -110,7 +110,7 @@ impl<T: Clone> TopicSchemaCache<T> {
     }
 
     /// Remembers a value, and returns it.
-    pub fn insert(&self, topic: &str, schema: &Arc<Schema>, value: T) -> T {
+    pub(crate) fn insert(&self, topic: &str, schema: &Arc<Schema>, value: T) -> T {
         let mut entries = lock(&self.0);
         if entries.len() >= CACHED_SCHEMAS_MAX {
             entries.clear();
@@ -136,7 +136,7 @@ pub(super) struct WriterSchema {
 
 impl WriterSchema {
     /// Appends a value to the bytes that name its schema.
-    pub fn encode(&self, data: &Data, mut bytes: Vec<u8>) -> Result<Bytes, ConnectError> {
+    pub(crate) fn encode(&self, data: &Data, mut bytes: Vec<u8>) -> Result<Bytes, ConnectError> {
         let encoded = self.codec.encode(&data.value, &mut bytes);
         encoded.map_err(|fault| ConnectError::Record(fault.into()))?;
         Ok(bytes.into())
@@ -148,7 +148,7 @@ impl RegistryConverter {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid address.
-    pub fn new(
+    pub(crate) fn new(
         language: SchemaType,
         settings: &Settings,
         is_key: bool,
@@ -189,7 +189,7 @@ impl RegistryConverter {
     /// # Errors
     /// [`ConnectError::Record`] if the schema language cannot represent it, or the registry refuses its schema;
     /// [`ConnectError::Unavailable`] if the registry does not respond.
-    pub async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
+    pub(crate) async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
         let Some(written) = self.writer(topic, data).await? else {
             return Ok(None);
         };
@@ -201,7 +201,7 @@ impl RegistryConverter {
     ///
     /// # Errors
     /// As [`RegistryConverter::write`].
-    pub async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
+    pub(crate) async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
         self.read_with(bytes, None).await
     }
 

@@ -10,7 +10,7 @@ use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, Value};
 
 #[derive(Debug)]
-pub struct Cast {
+pub(crate) struct Cast {
     side: RecordSide,
     whole: Option<Kind>,
     fields: Vec<(String, Kind)>,
@@ -18,7 +18,7 @@ pub struct Cast {
 }
 
 impl Cast {
-    pub fn from_options(options: &TransformOptions) -> Result<Cast, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<Cast, ConnectError> {
         options.required("spec")?;
         let kind = |name: &str| {
             kind_of_name(&name.trim().to_ascii_lowercase())

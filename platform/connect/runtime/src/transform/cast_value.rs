@@ -16,7 +16,7 @@ use crate::{ConnectError, java_text};
     clippy::cast_precision_loss,
     reason = "a cast to a smaller type cuts, as in Java"
 )]
-pub fn cast(schema: Option<&Schema>, value: &Value, kind: &Kind) -> Result<Value, ConnectError> {
+pub(crate) fn cast(schema: Option<&Schema>, value: &Value, kind: &Kind) -> Result<Value, ConnectError> {
     let cut = |number: i64| match kind {
         Kind::Int8 => i64::from(number as i8),
         Kind::Int16 => i64::from(number as i16),

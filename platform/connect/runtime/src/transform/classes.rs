@@ -120,7 +120,7 @@ const PREDICATES: &[(&str, NameRule)] = &[
 
 /// Builds a transformation. The package does not count here: [`review`] refuses a class from another package in new
 /// settings, and lets a stored connector go on with it if that is safe.
-pub fn transform(options: &TransformOptions) -> Result<Box<dyn Transform>, ConnectError> {
+pub(crate) fn transform(options: &TransformOptions) -> Result<Box<dyn Transform>, ConnectError> {
     let class = options.class()?;
     match TRANSFORMATIONS
         .iter()

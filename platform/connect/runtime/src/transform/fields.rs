@@ -12,19 +12,19 @@ use super::transformation::{RecordSide, Transform, TransformOptions};
 use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, Value};
 
-pub fn wrong(what: &str, data: &Data) -> ConnectError {
+pub(crate) fn wrong(what: &str, data: &Data) -> ConnectError {
     ConnectError::Record(format!(
         "{what} wants a struct or a map, and this is {}",
         data.value.kind()
     ))
 }
 
-pub fn named(key: &Value, name: &str) -> bool {
+pub(crate) fn named(key: &Value, name: &str) -> bool {
     matches!(key, Value::String(key) if **key == *name)
 }
 
 /// Sets an entry of a map, in its place if it exists.
-pub fn put(entries: &mut Vec<(Value, Value)>, name: &str, value: Value) {
+pub(crate) fn put(entries: &mut Vec<(Value, Value)>, name: &str, value: Value) {
     match entries.iter_mut().find(|(key, _)| named(key, name)) {
         Some((_, old)) => *old = value,
         None => entries.push((Value::text(name), value)),
@@ -32,7 +32,7 @@ pub fn put(entries: &mut Vec<(Value, Value)>, name: &str, value: Value) {
 }
 
 /// Changes the fields of a struct; `schemaless` does the same for a map.
-pub fn reshaped(
+pub(crate) fn reshaped(
     what: &str,
     data: Data,
     shapes: &MappingCache,
@@ -62,7 +62,7 @@ pub fn reshaped(
 
 /// Keeps, drops and renames fields.
 #[derive(Debug)]
-pub struct ReplaceField {
+pub(crate) struct ReplaceField {
     side: RecordSide,
     include: Vec<String>,
     exclude: Vec<String>,
@@ -71,7 +71,7 @@ pub struct ReplaceField {
 }
 
 impl ReplaceField {
-    pub fn from_options(options: &TransformOptions) -> Result<ReplaceField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<ReplaceField, ConnectError> {
         let either = |now: &str, before: &str| {
             let list = options.list(now);
             if list.is_empty() {
@@ -135,7 +135,7 @@ impl Transform for ReplaceField {
 
 /// Replaces confidential values.
 #[derive(Debug)]
-pub struct MaskField {
+pub(crate) struct MaskField {
     side: RecordSide,
     fields: Vec<String>,
     replacement: Option<String>,
@@ -143,7 +143,7 @@ pub struct MaskField {
 }
 
 impl MaskField {
-    pub fn from_options(options: &TransformOptions) -> Result<MaskField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<MaskField, ConnectError> {
         options.required("fields")?;
         Ok(MaskField {
             side: options.side()?,
@@ -230,7 +230,7 @@ impl Transform for MaskField {
 
 /// Adds fields with the record's origin, or with a fixed value.
 #[derive(Debug)]
-pub struct InsertField {
+pub(crate) struct InsertField {
     side: RecordSide,
     /// The values to add, with their field names, and whether they are optional.
     added: Vec<(InsertedValue, String, bool)>,
@@ -247,7 +247,7 @@ enum InsertedValue {
 }
 
 impl InsertField {
-    pub fn from_options(options: &TransformOptions) -> Result<InsertField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<InsertField, ConnectError> {
         let mut added = Vec::new();
         let text = options.get("static.value").unwrap_or("").to_owned();
         for (option, what) in [
@@ -320,14 +320,14 @@ impl Transform for InsertField {
 
 /// Moves the fields of nested structs to the top level: `address.city`.
 #[derive(Debug)]
-pub struct Flatten {
+pub(crate) struct Flatten {
     side: RecordSide,
     delimiter: String,
     shapes: MappingCache,
 }
 
 impl Flatten {
-    pub fn from_options(options: &TransformOptions) -> Result<Flatten, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<Flatten, ConnectError> {
         Ok(Flatten {
             side: options.side()?,
             delimiter: options.get("delimiter").unwrap_or(".").to_owned(),
@@ -391,14 +391,14 @@ impl Transform for Flatten {
 
 /// Replaces the whole value by one of its fields.
 #[derive(Debug)]
-pub struct ExtractField {
+pub(crate) struct ExtractField {
     side: RecordSide,
     /// The names of the field and of those around it, from outside.
     path: Vec<String>,
 }
 
 impl ExtractField {
-    pub fn from_options(options: &TransformOptions) -> Result<ExtractField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<ExtractField, ConnectError> {
         let is_nested = options.choice("field.syntax.version", &["V1", "V2"])? == "V2";
         let (mut path, mut name, mut is_quoted) = (Vec::new(), String::new(), false);
         for c in options.required("field")?.chars() {
@@ -439,7 +439,7 @@ impl Transform for ExtractField {
 
 /// Wraps the whole value into a struct with one field.
 #[derive(Debug)]
-pub struct HoistField {
+pub(crate) struct HoistField {
     side: RecordSide,
     field: String,
     /// The last schema, and the one around it.
@@ -447,7 +447,7 @@ pub struct HoistField {
 }
 
 impl HoistField {
-    pub fn from_options(options: &TransformOptions) -> Result<HoistField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<HoistField, ConnectError> {
         Ok(HoistField {
             side: options.side()?,
             field: options.required("field")?.to_owned(),
@@ -481,13 +481,13 @@ impl Transform for HoistField {
 
 /// Changes the name or version of a schema.
 #[derive(Debug)]
-pub struct SetSchemaMetadata {
+pub(crate) struct SetSchemaMetadata {
     side: RecordSide,
     shapes: MappingCache,
 }
 
 impl SetSchemaMetadata {
-    pub fn from_options(options: &TransformOptions) -> Result<SetSchemaMetadata, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<SetSchemaMetadata, ConnectError> {
         let version = options.get("schema.version").map(str::parse).transpose();
         let version = version.map_err(|_| options.fault("schema.version", "a number is wanted"))?;
         Ok(SetSchemaMetadata {
@@ -514,13 +514,13 @@ impl Transform for SetSchemaMetadata {
 
 /// Makes a key from fields of the value.
 #[derive(Debug)]
-pub struct ValueToKey {
+pub(crate) struct ValueToKey {
     fields: Vec<String>,
     shapes: MappingCache,
 }
 
 impl ValueToKey {
-    pub fn from_options(options: &TransformOptions) -> Result<ValueToKey, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<ValueToKey, ConnectError> {
         options.required("fields")?;
         Ok(ValueToKey {
             fields: options.list("fields"),

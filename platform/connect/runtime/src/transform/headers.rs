@@ -8,13 +8,13 @@ use crate::data::{Data, Kind, Record, Schema, Value};
 
 /// Adds a header to every record.
 #[derive(Debug)]
-pub struct InsertHeader {
+pub(crate) struct InsertHeader {
     name: Str,
     value: Data,
 }
 
 impl InsertHeader {
-    pub fn from_options(options: &TransformOptions) -> Result<InsertHeader, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<InsertHeader, ConnectError> {
         let value = Value::text(options.required("value.literal")?);
         Ok(InsertHeader {
             name: options.required("header")?.into(),
@@ -32,10 +32,10 @@ impl Transform for InsertHeader {
 
 /// Removes headers.
 #[derive(Debug)]
-pub struct DropHeaders(Vec<String>);
+pub(crate) struct DropHeaders(Vec<String>);
 
 impl DropHeaders {
-    pub fn from_options(options: &TransformOptions) -> Result<DropHeaders, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<DropHeaders, ConnectError> {
         Ok(DropHeaders(options.list("headers")))
     }
 }
@@ -51,7 +51,7 @@ impl Transform for DropHeaders {
 
 /// Makes headers from fields.
 #[derive(Debug)]
-pub struct HeaderFrom {
+pub(crate) struct HeaderFrom {
     side: RecordSide,
     fields: Vec<String>,
     headers: Vec<Str>,
@@ -60,7 +60,7 @@ pub struct HeaderFrom {
 }
 
 impl HeaderFrom {
-    pub fn from_options(options: &TransformOptions) -> Result<HeaderFrom, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<HeaderFrom, ConnectError> {
         let (fields, headers) = (options.list("fields"), options.list("headers"));
         if fields.is_empty() || fields.len() != headers.len() {
             return Err(options.fault("headers", "as many as there are fields are wanted"));

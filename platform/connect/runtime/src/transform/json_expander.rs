@@ -15,7 +15,7 @@ use crate::data::{Field, Kind, Schema, Value};
 const SCALE_MAX: i32 = 400;
 
 #[derive(Debug)]
-pub struct JsonExpander {
+pub(crate) struct JsonExpander {
     pub keeps_null: bool,
     pub keeps_empty: bool,
 }
@@ -47,7 +47,7 @@ impl JsonType {
 
 impl JsonExpander {
     /// A JSON object as a struct with this name; `None` for other text, and for an object that no schema describes.
-    pub fn expand(&self, name: &str, text: &str) -> Option<(Schema, Value)> {
+    pub(crate) fn expand(&self, name: &str, text: &str) -> Option<(Schema, Value)> {
         charge_json_tree(text.as_bytes()).ok()?;
         // This also bounds the depth. The tree itself is of no use, as its numbers are rounded.
         Json::parse(text).ok()?.members()?;

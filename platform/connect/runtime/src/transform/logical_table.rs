@@ -9,7 +9,7 @@ use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, Value};
 
 #[derive(Debug)]
-pub struct LogicalTableRouter {
+pub(crate) struct LogicalTableRouter {
     topic: Replacement,
     /// The field that keeps the keys of different tables apart.
     key_field: Option<String>,
@@ -20,7 +20,7 @@ pub struct LogicalTableRouter {
 }
 
 impl LogicalTableRouter {
-    pub fn from_options(options: &TransformOptions) -> Result<LogicalTableRouter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<LogicalTableRouter, ConnectError> {
         let key_field = options.get("key.field.name").unwrap_or(match options.class()? {
             "ByLogicalTableRouter" => "__dbz__physicalTableIdentifier",
             _ => "__dbz__sourceIdentifier",

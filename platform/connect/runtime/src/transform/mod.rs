@@ -69,7 +69,7 @@ struct ChainStep {
 
 /// Transformations in order.
 #[derive(Debug, Default)]
-pub struct Transforms {
+pub(crate) struct Transforms {
     steps: Vec<ChainStep>,
     /// Whether the reader of the results handles [times without a schema](crate::data::Value::Time).
     pub keeps_bare_times: bool,
@@ -80,7 +80,7 @@ impl Transforms {
     ///
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(raw_config: &RawConfig) -> Result<Transforms, ConnectError> {
+    pub(crate) fn from_config(raw_config: &RawConfig) -> Result<Transforms, ConnectError> {
         let names = raw_config.get("transforms").map_or("", String::as_str);
         let names = crate::settings::items(names);
         let step = |name: &str| {
@@ -107,7 +107,7 @@ impl Transforms {
     ///
     /// # Errors
     /// [`ConnectError::Record`].
-    pub fn apply(&self, record: Record) -> Result<Option<Record>, ConnectError> {
+    pub(crate) fn apply(&self, record: Record) -> Result<Option<Record>, ConnectError> {
         let mut record = record;
         for step in &self.steps {
             let applies = match &step.predicate {

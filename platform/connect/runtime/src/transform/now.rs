@@ -11,7 +11,7 @@ use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, TimeKind, Value, logical};
 
 #[derive(Debug)]
-pub struct TimestampNowField {
+pub(crate) struct TimestampNowField {
     side: RecordSide,
     fields: Vec<String>,
     /// Whether the time is a number of seconds, and not a timestamp.
@@ -20,7 +20,7 @@ pub struct TimestampNowField {
 }
 
 impl TimestampNowField {
-    pub fn from_options(options: &TransformOptions) -> Result<TimestampNowField, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<TimestampNowField, ConnectError> {
         options.required("fields")?;
         Ok(TimestampNowField {
             side: options.side()?,

@@ -24,7 +24,7 @@ enum Placement {
 
 /// The outbox event router. Its `String` fields are names of outbox columns.
 #[derive(Debug)]
-pub struct EventRouter {
+pub(crate) struct EventRouter {
     id: String,
     key: String,
     payload: String,
@@ -41,7 +41,7 @@ pub struct EventRouter {
 }
 
 impl EventRouter {
-    pub fn from_options(options: &TransformOptions) -> Result<EventRouter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<EventRouter, ConnectError> {
         let column = |name, default: &str| options.get(name).unwrap_or(default).to_owned();
         let additional = |entry: &String| {
             let parts: Vec<&str> = entry.split(':').map(str::trim).collect();

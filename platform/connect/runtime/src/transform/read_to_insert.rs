@@ -7,10 +7,10 @@ use crate::data::{Record, Value};
 
 /// Changes the `op` of a change event from `r` to `c`.
 #[derive(Debug)]
-pub struct ReadToInsertEvent;
+pub(crate) struct ReadToInsertEvent;
 
 impl ReadToInsertEvent {
-    pub fn from_options(_: &TransformOptions) -> Result<ReadToInsertEvent, ConnectError> {
+    pub(crate) fn from_options(_: &TransformOptions) -> Result<ReadToInsertEvent, ConnectError> {
         Ok(ReadToInsertEvent)
     }
 }

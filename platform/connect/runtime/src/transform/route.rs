@@ -10,14 +10,14 @@ use crate::data::Record;
 use crate::pattern::Regex;
 
 /// The longest name of a topic. It is checked after each step, since each may multiply the length.
-pub const TOPIC_BYTES_MAX: usize = 249;
+pub(crate) const TOPIC_BYTES_MAX: usize = 249;
 
 /// Drops every record: for use with a predicate.
 #[derive(Debug)]
-pub struct Filter;
+pub(crate) struct Filter;
 
 impl Filter {
-    pub fn from_options(_: &TransformOptions) -> Result<Filter, ConnectError> {
+    pub(crate) fn from_options(_: &TransformOptions) -> Result<Filter, ConnectError> {
         Ok(Filter)
     }
 }
@@ -38,7 +38,7 @@ fn checked<'a>(options: &TransformOptions, name: &str, template: &'a str) -> Res
 
 /// A pattern, and the text that replaces a name that it matches.
 #[derive(Debug)]
-pub struct Replacement {
+pub(crate) struct Replacement {
     pattern: Regex,
     replacement: Vec<ReplacementToken>,
 }
@@ -47,7 +47,7 @@ pub struct Replacement {
 type OptionWithDefault = (&'static str, Option<&'static str>);
 
 impl Replacement {
-    pub fn from_options(
+    pub(crate) fn from_options(
         options: &TransformOptions,
         pattern: OptionWithDefault,
         replacement: OptionWithDefault,
@@ -68,17 +68,17 @@ impl Replacement {
     }
 
     /// The new name; `None` if the pattern does not match.
-    pub fn apply(&self, name: &str) -> Result<Option<String>, ConnectError> {
+    pub(crate) fn apply(&self, name: &str) -> Result<Option<String>, ConnectError> {
         self.pattern.rename(name, &self.replacement)
     }
 }
 
 /// Changes the topic's name by a pattern.
 #[derive(Debug)]
-pub struct RegexRouter(Replacement);
+pub(crate) struct RegexRouter(Replacement);
 
 impl RegexRouter {
-    pub fn from_options(options: &TransformOptions) -> Result<RegexRouter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<RegexRouter, ConnectError> {
         Replacement::from_options(options, ("regex", None), ("replacement", None)).map(RegexRouter)
     }
 }
@@ -94,13 +94,13 @@ impl Transform for RegexRouter {
 
 /// Makes the topic's name from the record's time.
 #[derive(Debug)]
-pub struct TimestampRouter {
+pub(crate) struct TimestampRouter {
     topic: String,
     format: Pattern,
 }
 
 impl TimestampRouter {
-    pub fn from_options(options: &TransformOptions) -> Result<TimestampRouter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<TimestampRouter, ConnectError> {
         let format = options.get("timestamp.format").unwrap_or("yyyyMMdd");
         let topic = options.get("topic.format").unwrap_or("${topic}-${timestamp}");
         Ok(TimestampRouter {

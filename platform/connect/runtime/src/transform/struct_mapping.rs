@@ -14,7 +14,7 @@ const SHAPES_MAX: usize = 1000;
 
 /// Where a field of the new struct gets its value from.
 #[derive(Clone, Debug, PartialEq)]
-pub enum FieldSource {
+pub(crate) enum FieldSource {
     /// A field, or a nested field.
     Path(Vec<usize>),
     /// The same value for every record in which the field is not null.
@@ -27,7 +27,7 @@ pub enum FieldSource {
 
 impl FieldSource {
     /// All fields of a struct, unchanged.
-    pub fn all(schema: &Schema) -> Vec<(Field, FieldSource)> {
+    pub(crate) fn all(schema: &Schema) -> Vec<(Field, FieldSource)> {
         let fields = schema.fields().iter().enumerate();
         fields
             .map(|(at, field)| (field.clone(), FieldSource::Path(vec![at])))
@@ -37,7 +37,7 @@ impl FieldSource {
 
 /// The output schema of a transformation, and the source of each of its fields.
 #[derive(Debug)]
-pub struct StructMapping {
+pub(crate) struct StructMapping {
     /// The new schema.
     pub schema: Arc<Schema>,
     /// The source of each field.
@@ -58,14 +58,14 @@ enum NameChange {
 
 /// A cache of mappings by input schema.
 #[derive(Debug, Default)]
-pub struct MappingCache {
+pub(crate) struct MappingCache {
     cached: Mutex<HashMap<usize, CachedMapping>>,
     head: NameChange,
 }
 
 impl MappingCache {
     /// The new schema has no name.
-    pub fn nameless() -> MappingCache {
+    pub(crate) fn nameless() -> MappingCache {
         MappingCache {
             head: NameChange::Dropped,
             ..MappingCache::default()
@@ -73,7 +73,7 @@ impl MappingCache {
     }
 
     /// Sets the new schema's name and version, if they are given.
-    pub fn called(name: Option<String>, version: Option<i32>) -> MappingCache {
+    pub(crate) fn called(name: Option<String>, version: Option<i32>) -> MappingCache {
         MappingCache {
             head: NameChange::Changed(name, version),
             ..MappingCache::default()
@@ -81,7 +81,7 @@ impl MappingCache {
     }
 
     /// Changes a schema's name.
-    pub fn renamed(&self, schema: &Schema) -> Schema {
+    pub(crate) fn renamed(&self, schema: &Schema) -> Schema {
         let mut schema = schema.clone();
         match &self.head {
             NameChange::Kept => {}
@@ -95,7 +95,7 @@ impl MappingCache {
     }
 
     /// The result for a schema; computed when the schema first occurs.
-    pub fn get(
+    pub(crate) fn get(
         &self,
         schema: &Arc<Schema>,
         make: impl FnOnce(&Schema) -> Result<Vec<(Field, FieldSource)>, ConnectError>,
@@ -104,7 +104,7 @@ impl MappingCache {
     }
 
     /// As [`MappingCache::get`], with a name for the new schema.
-    pub fn named(
+    pub(crate) fn named(
         &self,
         schema: &Arc<Schema>,
         name: Option<&str>,
@@ -138,7 +138,7 @@ impl MappingCache {
 
 impl StructMapping {
     /// The values in their new order.
-    pub fn fill(&self, values: &[Value], added: &[Value]) -> Result<Value, ConnectError> {
+    pub(crate) fn fill(&self, values: &[Value], added: &[Value]) -> Result<Value, ConnectError> {
         let value = |field_source: &FieldSource| match field_source {
             FieldSource::Path(path) => Ok(followed(values, path)),
             FieldSource::Masked { at, .. } if values.get(*at).is_none_or(Value::is_null) => Ok(Value::Null),

@@ -24,7 +24,7 @@ enum Target {
 }
 
 #[derive(Debug)]
-pub struct TimestampConverter {
+pub(crate) struct TimestampConverter {
     side: RecordSide,
     field: Option<String>,
     target: Target,
@@ -36,7 +36,7 @@ pub struct TimestampConverter {
 }
 
 impl TimestampConverter {
-    pub fn from_options(options: &TransformOptions) -> Result<TimestampConverter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<TimestampConverter, ConnectError> {
         let target = match options.required("target.type")? {
             "string" => Target::Text,
             "unix" => Target::Unix,

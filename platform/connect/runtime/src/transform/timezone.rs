@@ -28,7 +28,7 @@ enum RuleScope {
 }
 
 #[derive(Debug)]
-pub struct TimezoneConverter {
+pub(crate) struct TimezoneConverter {
     zone: Zone,
     /// Whether the rules tell what to convert, and not what to leave.
     includes: bool,
@@ -37,7 +37,7 @@ pub struct TimezoneConverter {
 }
 
 impl TimezoneConverter {
-    pub fn from_options(options: &TransformOptions) -> Result<TimezoneConverter, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<TimezoneConverter, ConnectError> {
         let name = options.required("converted.timezone")?;
         let zone = parse_offset(name)
             .map(Zone::Fixed)

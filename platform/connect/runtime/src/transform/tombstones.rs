@@ -6,14 +6,14 @@ use crate::data::Record;
 
 /// Its `behavior`.
 #[derive(Debug)]
-pub enum TombstoneHandler {
+pub(crate) enum TombstoneHandler {
     Warn,
     Ignore,
     Fail,
 }
 
 impl TombstoneHandler {
-    pub fn from_options(options: &TransformOptions) -> Result<TombstoneHandler, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<TombstoneHandler, ConnectError> {
         Ok(match options.choice("behavior", &["warn", "ignore", "fail"])? {
             "warn" => TombstoneHandler::Warn,
             "ignore" => TombstoneHandler::Ignore,

@@ -23,7 +23,7 @@ enum DeleteHandling {
 
 /// Extracts the row.
 #[derive(Debug)]
-pub struct ExtractNewRecordState {
+pub(crate) struct ExtractNewRecordState {
     deletion: DeleteHandling,
     /// The fields to add: their path in the event, and their new name.
     fields: Vec<(Vec<String>, String)>,
@@ -34,7 +34,7 @@ pub struct ExtractNewRecordState {
 }
 
 impl ExtractNewRecordState {
-    pub fn from_options(options: &TransformOptions) -> Result<ExtractNewRecordState, ConnectError> {
+    pub(crate) fn from_options(options: &TransformOptions) -> Result<ExtractNewRecordState, ConnectError> {
         let mode = options
             .get("delete.tombstone.handling.mode")
             .or(options.get("delete.handling.mode"));
@@ -42,7 +42,9 @@ impl ExtractNewRecordState {
     }
 
     /// `UnwrapFromEnvelope`, its name up to Debezium 0.10. That class drops deletions by default.
-    pub fn from_legacy_options(options: &TransformOptions) -> Result<ExtractNewRecordState, ConnectError> {
+    pub(crate) fn from_legacy_options(
+        options: &TransformOptions,
+    ) -> Result<ExtractNewRecordState, ConnectError> {
         if options.flag("operation.header") {
             return Err(options.fault(
                 "operation.header",

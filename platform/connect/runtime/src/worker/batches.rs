@@ -22,10 +22,10 @@ use crate::connector::{Batch, BatchPolicy};
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Offsets to commit, each with its metadata.
-pub type OffsetCommit = BTreeMap<TopicPartition, (i64, Str)>;
+pub(crate) type OffsetCommit = BTreeMap<TopicPartition, (i64, Str)>;
 
 /// The commit that announces a batch.
-pub fn announcement(batch: &Batch) -> OffsetCommit {
+pub(crate) fn announcement(batch: &Batch) -> OffsetCommit {
     debug_assert!(!batch.offsets.is_empty(), "a batch has a record");
     let metadata = format!("batch {} {}", batch.offsets.end, batch.formed_us);
     let topic_partition = (batch.topic.clone(), batch.partition);
@@ -44,7 +44,7 @@ fn announced(topic_partition: &TopicPartition, committed: &CommittedOffset) -> O
 
 /// Records of one partition that are to be written now.
 #[derive(Debug)]
-pub struct DueBatch {
+pub(crate) struct DueBatch {
     pub records: Vec<ConsumedRecord>,
     /// The announced batch, under which an earlier task may already have written them.
     pub announced: Option<Batch>,
@@ -69,7 +69,7 @@ struct PartitionQueue {
 
 /// The waiting records of one assignment.
 #[derive(Debug)]
-pub struct BatchAccumulator {
+pub(crate) struct BatchAccumulator {
     batching: BatchPolicy,
     partitions: BTreeMap<TopicPartition, PartitionQueue>,
     /// The name of the current period, and a time in it.
@@ -80,7 +80,7 @@ pub struct BatchAccumulator {
 
 impl BatchAccumulator {
     /// Begins with the offsets that the group has committed.
-    pub fn new(
+    pub(crate) fn new(
         batching: BatchPolicy,
         committed: &BTreeMap<TopicPartition, CommittedOffset>,
     ) -> BatchAccumulator {
@@ -102,24 +102,24 @@ impl BatchAccumulator {
     }
 
     /// The memory of the waiting records.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.partitions.values().map(|partition| partition.bytes).sum()
     }
 
     /// Lowers the limit for the waiting records, until the next call.
-    pub fn limit_to(&mut self, bytes: usize) {
+    pub(crate) fn limit_to(&mut self, bytes: usize) {
         self.bytes_max = bytes.min(WAITING_BYTES_MAX);
     }
 
     /// Sets the period in which the next records arrive.
-    pub fn enter(&mut self, period: Option<String>, now_us: i64) {
+    pub(crate) fn enter(&mut self, period: Option<String>, now_us: i64) {
         if self.period.as_ref().map(|(name, _)| name) != period.as_ref() {
             self.period = period.map(|name| (name, now_us));
         }
     }
 
     /// Takes the records of a poll, and the consumer's positions after them.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         records: Vec<ConsumedRecord>,
         positions: BTreeMap<TopicPartition, i64>,
@@ -156,7 +156,7 @@ impl BatchAccumulator {
     }
 
     /// The next records to write.
-    pub fn due(&mut self, now: Instant) -> Option<DueBatch> {
+    pub(crate) fn due(&mut self, now: Instant) -> Option<DueBatch> {
         let BatchPolicy { records_max, linger } = self.batching;
         for partition in self.partitions.values_mut() {
             if let Some(end) = partition.announced.as_ref().map(|batch| batch.offsets.end) {
@@ -185,7 +185,7 @@ impl BatchAccumulator {
     }
 
     /// When the oldest record has waited long enough.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let free = self
             .partitions
             .values()
@@ -197,7 +197,7 @@ impl BatchAccumulator {
     }
 
     /// The offsets that have moved, given that all records from [`BatchAccumulator::due`] are written.
-    pub fn commit(&mut self) -> OffsetCommit {
+    pub(crate) fn commit(&mut self) -> OffsetCommit {
         let mut commit = OffsetCommit::new();
         for (topic_partition, partition) in &mut self.partitions {
             let first = partition.waiting.front().map(|(_, record)| record.offset);
@@ -252,7 +252,7 @@ impl PartitionQueue {
 
 /// The waiting records of a sink that needs no repeatable batches: those of all partitions, written together.
 #[derive(Debug, Default)]
-pub struct RecordBuffer {
+pub(crate) struct RecordBuffer {
     records: Vec<ConsumedRecord>,
     bytes: usize,
     /// When the first one arrived.
@@ -261,7 +261,7 @@ pub struct RecordBuffer {
 
 impl RecordBuffer {
     /// Takes the records of a poll; returns all records if they are due.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         limits: BatchPolicy,
         mut records: Vec<ConsumedRecord>,
@@ -283,17 +283,17 @@ impl RecordBuffer {
     }
 
     /// The memory of the waiting records.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Takes all waiting records.
-    pub fn take(&mut self) -> Vec<ConsumedRecord> {
+    pub(crate) fn take(&mut self) -> Vec<ConsumedRecord> {
         std::mem::take(self).records
     }
 
     /// When the oldest record has waited long enough.
-    pub fn deadline(&self, limits: BatchPolicy) -> Option<Instant> {
+    pub(crate) fn deadline(&self, limits: BatchPolicy) -> Option<Instant> {
         self.since?.checked_add(limits.linger?)
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct GenerationCache {
 }
 
 impl GenerationCache {
-    pub async fn look_up(
+    pub(crate) async fn look_up(
         &mut self,
         cluster: &Cluster,
         assignment: u64,

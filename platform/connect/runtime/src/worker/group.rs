@@ -7,7 +7,7 @@ use klamm_protocol::Str;
 
 /// A worker as a member of its group. The leader sends the list of all members to each of them.
 #[derive(Debug)]
-pub struct WorkerMember {
+pub(crate) struct WorkerMember {
     /// A unique name.
     pub worker: String,
 }

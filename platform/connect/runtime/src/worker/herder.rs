@@ -51,7 +51,7 @@ struct GroupView {
 }
 
 /// Runs until the worker is stopped; returns when everything else has ended.
-pub async fn run(
+pub(crate) async fn run(
     shared: Arc<WorkerShared>,
     plugins: Arc<PluginList>,
     mut stopped: watch::Receiver<()>,

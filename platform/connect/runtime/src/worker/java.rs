@@ -16,14 +16,14 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl WorkerShared {
     /// Whether the topics are those of Java's workers, and this worker only reads them.
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         let takes_over = self.options.defaults.get("take.over");
         let takes_over = takes_over.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
         self.brokers.is_some() && !takes_over && self.state().is_of_java()
     }
 
     /// Why this worker must not change connectors; `None` if it may.
-    pub async fn read_only_reason(&self) -> Option<String> {
+    pub(crate) async fn read_only_reason(&self) -> Option<String> {
         let (group, topic) = (&self.options.group, &self.options.settings.name);
         let found = if self.is_read_only() {
             format!("Java's Kafka Connect has made the connectors in the topic {topic}")

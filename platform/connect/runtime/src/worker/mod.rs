@@ -27,7 +27,7 @@ pub mod sink;
 pub(crate) mod source;
 mod source_transaction;
 mod standby_hold;
-pub mod state;
+pub(crate) mod state;
 mod statuses;
 pub(crate) mod task;
 mod topic_limits;
@@ -48,7 +48,7 @@ pub use self::accounts::{TaskAccount, task_accounts};
 pub use self::counts::ErrorTotals;
 pub use self::data_warnings::{DataWarning, data_warnings, rejected_updates};
 pub(crate) use self::group::WorkerMember;
-pub use self::operations::RestError;
+pub(crate) use self::operations::RestError;
 pub use self::options::Options;
 use self::shared::WorkerShared;
 use self::state::RestartRequest;
@@ -56,7 +56,7 @@ use crate::ConnectError;
 use crate::plugins::{Direction, PluginList};
 
 /// A worker. Dropping it ends it; [`Worker::stop`] ends it cleanly.
-pub struct Worker {
+pub(crate) struct Worker {
     shared: Arc<WorkerShared>,
     plugins: Arc<PluginList>,
     /// Dropping the sender ends the worker; the handle finishes when it has ended.
@@ -64,20 +64,8 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Reads the current state, joins the group, and starts this worker's share.
-    ///
-    /// # Errors
-    /// Those of reading the topics.
-    pub async fn start(
-        cluster: Cluster,
-        options: Options,
-        plugins: PluginList,
-    ) -> Result<Worker, ConnectError> {
-        Worker::start_for(None, cluster, options, plugins).await
-    }
-
-    /// Like [`Worker::start`], with connectors that act as users of these brokers.
-    pub(crate) async fn start_for(
+    /// Reads the current state, joins the group, and starts this worker's share. With `brokers`, connectors act as their users.
+    pub(crate) async fn start(
         brokers: Option<Arc<dyn BrokerAuth>>,
         cluster: Cluster,
         options: Options,
@@ -145,7 +133,7 @@ impl Worker {
     }
 
     /// Ends the tasks and leaves the group; returns when both are done.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         // A second call has nothing to wait for.
         let running = lock(&self.running).take();
         if let Some((stopping, herder)) = running {
@@ -163,16 +151,6 @@ impl Worker {
     /// The error with which the brokers keep this worker out of its group, so that it runs no connector.
     pub(crate) fn group_denial(&self) -> Option<String> {
         self.shared.group_denial.borrow().clone()
-    }
-
-    /// The available connectors.
-    pub fn plugins(&self) -> &PluginList {
-        &self.plugins
-    }
-
-    /// The cluster.
-    pub fn cluster(&self) -> &Cluster {
-        &self.shared.cluster
     }
 }
 

@@ -96,7 +96,7 @@ const IN_BROKER: &[NameRule] = &[
 ];
 
 /// The findings about a worker's settings.
-pub fn review(raw_config: &RawConfig, is_in_broker: bool) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig, is_in_broker: bool) -> Vec<ConfigFinding> {
     let own = if is_in_broker { IN_BROKER } else { STANDALONE };
     let mut findings = names::review(&[], &[own, NAMES], raw_config);
     for client in ["producer", "consumer", "admin"] {

@@ -37,7 +37,7 @@ const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why an operation failed, with the HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestError {
+pub(crate) struct RestError {
     /// The HTTP status.
     pub status: u16,
     /// A message for the user.
@@ -46,7 +46,7 @@ pub struct RestError {
 
 impl RestError {
     /// A failure with this status.
-    pub fn new(status: u16, message: impl Into<String>) -> RestError {
+    pub(crate) fn new(status: u16, message: impl Into<String>) -> RestError {
         RestError {
             status,
             message: redact::message(&message.into()).into_owned(),
@@ -104,7 +104,7 @@ impl From<klamm_client::Error> for RestError {
 
 impl Worker {
     /// The names of all connectors.
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.shared
             .state()
             .connectors()
@@ -116,7 +116,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn info(&self, name: &str) -> Result<Json, RestError> {
+    pub(crate) fn info(&self, name: &str) -> Result<Json, RestError> {
         let state = self.shared.state();
         let connector = state.connector(name).ok_or_else(|| RestError::unknown(name))?;
         let task = |task| json!({"connector": name, "task": task});
@@ -132,7 +132,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn settings(&self, name: &str) -> Result<RawConfig, RestError> {
+    pub(crate) fn settings(&self, name: &str) -> Result<RawConfig, RestError> {
         self.stored(name).map(|raw_config| without_owner(&raw_config))
     }
 
@@ -153,7 +153,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn tasks(&self, name: &str) -> Result<Json, RestError> {
+    pub(crate) fn tasks(&self, name: &str) -> Result<Json, RestError> {
         let state = self.shared.state();
         let connector = state.connector(name).ok_or_else(|| RestError::unknown(name))?;
         let task = |(task, settings): (usize, &RawConfig)| json!({"id": {"connector": name, "task": task}, "config": without_owner(settings)});
@@ -164,7 +164,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn status(&self, name: &str) -> Result<Json, RestError> {
+    pub(crate) fn status(&self, name: &str) -> Result<Json, RestError> {
         // Java's workers serve settings that this one does not.
         let is_read_only = self.shared.is_read_only();
         let accounts = self.shared.accounts_of(name);
@@ -202,7 +202,7 @@ impl Worker {
     }
 
     /// All connectors of the cluster, for metrics and health.
-    pub fn work(&self) -> Vec<WorkStatus> {
+    pub(crate) fn work(&self) -> Vec<WorkStatus> {
         let state = self.shared.state();
         let is =
             |unit: &WorkUnit, wanted: &str| state.status(unit).is_some_and(|status| status.state == wanted);
@@ -224,7 +224,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn task_status(&self, name: &str, task: usize) -> Result<Json, RestError> {
+    pub(crate) fn task_status(&self, name: &str, task: usize) -> Result<Json, RestError> {
         let accounts = self.shared.accounts_of(name);
         let state = self.shared.state();
         let connector = state.connector(name).ok_or_else(|| RestError::unknown(name))?;
@@ -241,7 +241,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404.
-    pub fn topics(&self, name: &str) -> Result<Json, RestError> {
+    pub(crate) fn topics(&self, name: &str) -> Result<Json, RestError> {
         let state = self.shared.state();
         state.connector(name).ok_or_else(|| RestError::unknown(name))?;
         let topics: Vec<&String> = state.topics(name).collect();
@@ -252,7 +252,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404, and those of writing.
-    pub async fn reset_topics(&self, name: &str) -> Result<(), RestError> {
+    pub(crate) async fn reset_topics(&self, name: &str) -> Result<(), RestError> {
         let tombstones = self.topic_tombstones(name);
         self.info(name)?;
         Ok(self
@@ -271,7 +271,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404 if there is no such connector class.
-    pub fn validate(&self, class: &str, raw_config: &RawConfig) -> Result<Json, RestError> {
+    pub(crate) fn validate(&self, class: &str, raw_config: &RawConfig) -> Result<Json, RestError> {
         let plugin = self.plugins.find(class);
         let plugin = plugin.ok_or_else(|| {
             RestError::new(
@@ -333,7 +333,7 @@ impl Worker {
     ///
     /// # Errors
     /// 400 if the settings are invalid, 409 if it exists but should be new, and those of writing.
-    pub async fn configure(
+    pub(crate) async fn configure(
         &self,
         name: &str,
         raw_config: RawConfig,
@@ -488,7 +488,11 @@ impl Worker {
     ///
     /// # Errors
     /// Those of [`Worker::configure`], and 404.
-    pub async fn patch(&self, name: &str, patch: BTreeMap<String, Option<String>>) -> Result<(), RestError> {
+    pub(crate) async fn patch(
+        &self,
+        name: &str,
+        patch: BTreeMap<String, Option<String>>,
+    ) -> Result<(), RestError> {
         let mut raw_config = self.settings(name)?;
         for (setting, value) in patch {
             match value {
@@ -503,7 +507,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404, and those of writing.
-    pub async fn delete(&self, name: &str) -> Result<(), RestError> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), RestError> {
         self.info(name)?;
         let mut statuses = self.topic_tombstones(name);
         let tasks = self
@@ -532,7 +536,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404, and those of writing.
-    pub async fn aim(&self, name: &str, target: TargetState) -> Result<(), RestError> {
+    pub(crate) async fn aim(&self, name: &str, target: TargetState) -> Result<(), RestError> {
         self.info(name)?;
         let record = vec![(format!("target-state-{name}"), Some(target.to_json()))];
         Ok(self
@@ -545,7 +549,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404, and those of writing.
-    pub async fn restart(
+    pub(crate) async fn restart(
         &self,
         name: &str,
         task: Option<usize>,
@@ -571,7 +575,7 @@ impl Worker {
     ///
     /// # Errors
     /// 400 if the connector does not take it, 404, 409 if too many wait, and those of writing.
-    pub async fn signal(&self, name: &str, signal: &Json) -> Result<(), RestError> {
+    pub(crate) async fn signal(&self, name: &str, signal: &Json) -> Result<(), RestError> {
         let class = self.settings(name)?.remove("connector.class").unwrap_or_default();
         let plugin = self
             .plugins
@@ -596,7 +600,7 @@ impl Worker {
     ///
     /// # Errors
     /// 404, and those of reading.
-    pub async fn offsets(&self, name: &str) -> Result<Json, RestError> {
+    pub(crate) async fn offsets(&self, name: &str) -> Result<Json, RestError> {
         let raw_config = self.stored(name)?;
         let offsets: Vec<Json> = if self.is_sink(&raw_config) {
             let admin = Admin::new(self.shared.cluster_of_sink(name, &raw_config).await?);
@@ -623,7 +627,7 @@ impl Worker {
     ///
     /// # Errors
     /// 400, 404, and those of writing.
-    pub async fn move_to(&self, name: &str, offsets: Option<&Json>) -> Result<String, RestError> {
+    pub(crate) async fn move_to(&self, name: &str, offsets: Option<&Json>) -> Result<String, RestError> {
         let raw_config = self.stored(name)?;
         let target = self
             .shared

@@ -14,10 +14,10 @@ use crate::ConnectError;
 use crate::settings::RawConfig;
 
 /// The name of Connect's requests in the audit log.
-pub const REQUEST: &str = "Connect";
+pub(crate) const REQUEST: &str = "Connect";
 
 /// Whether a user may see and change the connector with these stored settings, which may have passwords.
-pub fn is_owned_by(account: &Account, raw_config: &RawConfig) -> bool {
+pub(crate) fn is_owned_by(account: &Account, raw_config: &RawConfig) -> bool {
     account.is_super() || raw_config.get(OWNER).is_some_and(|owner| account.is(owner))
 }
 
@@ -26,7 +26,7 @@ pub fn is_owned_by(account: &Account, raw_config: &RawConfig) -> bool {
 ///
 /// # Errors
 /// A message that names the permission.
-pub fn authorize(account: &Account, options: &Options) -> Result<(), String> {
+pub(crate) fn authorize(account: &Account, options: &Options) -> Result<(), String> {
     let advice = "A super user becomes the connector's owner by setting its settings again";
     account
         .check_login()
@@ -46,7 +46,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// [`ConnectError::Refused`] if this worker cannot act as that user.
-    pub fn owner(&self, raw_config: &RawConfig) -> Result<Option<Account>, ConnectError> {
+    pub(crate) fn owner(&self, raw_config: &RawConfig) -> Result<Option<Account>, ConnectError> {
         let restore = |stored: &String| Account::restore(self.brokers.as_ref(), stored);
         raw_config
             .get(OWNER)
@@ -59,7 +59,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// Those of [`WorkerShared::owner`] and of connecting.
-    pub async fn cluster_of(
+    pub(crate) async fn cluster_of(
         &self,
         raw_config: &RawConfig,
         own: &[(Operation, ResourceType, &str)],
@@ -79,7 +79,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// Those of [`WorkerShared::cluster_of`].
-    pub async fn cluster_of_sink(
+    pub(crate) async fn cluster_of_sink(
         &self,
         connector: &str,
         raw_config: &RawConfig,

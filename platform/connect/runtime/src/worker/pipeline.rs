@@ -25,7 +25,7 @@ use crate::{ConnectError, java_text};
 
 /// The steps for a task's records.
 #[derive(Debug)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     key: Codec,
     value: Codec,
     transforms: Transforms,
@@ -49,7 +49,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_settings(settings: &Settings, defaults: &RawConfig) -> Result<Pipeline, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings, defaults: &RawConfig) -> Result<Pipeline, ConnectError> {
         let raw_config = settings.given();
         let converter = |role: &str| match raw_config.get(role) {
             Some(class) if !class.trim().is_empty() => Codec::from_config(raw_config, role),
@@ -71,7 +71,7 @@ impl Pipeline {
     }
 
     /// Says whether the sink handles [times without a schema](crate::data::Value::Time).
-    pub fn with_bare_times(mut self, keeps_bare_times: bool) -> Pipeline {
+    pub(crate) fn with_bare_times(mut self, keeps_bare_times: bool) -> Pipeline {
         self.transforms.keeps_bare_times = keeps_bare_times;
         self
     }
@@ -80,7 +80,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// [`ConnectError::Record`] if errors are not tolerated; errors of an unavailable schema registry.
-    pub async fn to_topic(&self, record: Record) -> Result<Option<ProducerRecord>, ConnectError> {
+    pub(crate) async fn to_topic(&self, record: Record) -> Result<Option<ProducerRecord>, ConnectError> {
         let topic = record.topic.clone();
         let is_truncation = self.transforms.may_drop_truncation(&record);
         match self.converted(record).await {
@@ -102,7 +102,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// [`ConnectError::Record`] if errors are not tolerated.
-    pub fn leave_out(&self, topic: &str, reason: Reason, problem: String) -> Result<(), ConnectError> {
+    pub(crate) fn leave_out(&self, topic: &str, reason: Reason, problem: String) -> Result<(), ConnectError> {
         let error = ConnectError::Record(problem);
         if !self.tolerant {
             return Err(error);
@@ -120,7 +120,7 @@ impl Pipeline {
     }
 
     /// The account of a source's transaction that has `written` records. The next one begins empty.
-    pub fn take_account(&self, written: u64) -> RecordAccount {
+    pub(crate) fn take_account(&self, written: u64) -> RecordAccount {
         let mut account = std::mem::take(&mut *lock(&self.uncommitted));
         account.read += written;
         account.written = written;
@@ -128,7 +128,7 @@ impl Pipeline {
     }
 
     /// The warnings about a source's records that have not reached their topics.
-    pub fn source_warnings(&self, now: Instant) -> impl Iterator<Item = String> + use<> {
+    pub(crate) fn source_warnings(&self, now: Instant) -> impl Iterator<Item = String> + use<> {
         let left_out = self.left_out.warning(now, |records, last| {
             format!("{RECORDS_LEFT_OUT}. Since the task started: {records}; the last was {last}")
         });
@@ -142,7 +142,7 @@ impl Pipeline {
     }
 
     /// The topic of a record that is not written itself.
-    pub fn topic_of(&self, record: Record) -> Str {
+    pub(crate) fn topic_of(&self, record: Record) -> Str {
         self.transforms.route(record).topic
     }
 
@@ -182,7 +182,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// [`ConnectError::Record`], whose reason [`failed_step`] gives; errors of an unavailable schema registry.
-    pub async fn to_sink(
+    pub(crate) async fn to_sink(
         &self,
         consumed: &ConsumedRecord,
         inspect: impl FnOnce(&Record),
@@ -237,7 +237,7 @@ impl Pipeline {
     }
 
     /// Logs that a record was left out, if the settings ask for it.
-    pub fn log(&self, location: &str, error: &ConnectError) {
+    pub(crate) fn log(&self, location: &str, error: &ConnectError) {
         if self.logs {
             let location = if self.logs_location { location } else { "a record" };
             tracing::error!("{location} is left out: {error}");
@@ -246,7 +246,7 @@ impl Pipeline {
 }
 
 /// Why [`Pipeline::to_sink`] has failed with this problem. `is_read` says whether `inspect` was called.
-pub fn failed_step(problem: &str, is_read: bool) -> Reason {
+pub(crate) fn failed_step(problem: &str, is_read: bool) -> Reason {
     match is_read {
         true => Reason::UNCONVERTIBLE,
         false if problem.starts_with("the key: ") => Reason::UNREADABLE_KEY,

@@ -20,7 +20,7 @@ const BATCH_BYTES_MIN: usize = 16 << 10;
 const LINGER: Duration = Duration::from_millis(100);
 
 /// The options of a task's producer, and its largest record in bytes.
-pub fn producer(settings: &Settings, id: Str) -> (ProducerOptions, TransactionOptions, usize) {
+pub(crate) fn producer(settings: &Settings, id: Str) -> (ProducerOptions, TransactionOptions, usize) {
     let configured = |name: &str| settings.optional(name).map(|_| settings.count(name));
     let (mut producing, mut transactions) = (ProducerOptions::default(), TransactionOptions::new(id));
     producing.linger = LINGER;
@@ -42,7 +42,7 @@ pub fn producer(settings: &Settings, id: Str) -> (ProducerOptions, TransactionOp
 }
 
 /// The names below `topic.creation.` that no group reads.
-pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     let groups = || listed(raw_config.get("topic.creation.groups")).chain(["default"]);
     let finding = |name: String| {
         let is_of = |group| {
@@ -71,7 +71,7 @@ pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
 
 /// How topics are created (KIP-158). The first group that matches a topic counts; `default` is the last.
 #[derive(Debug)]
-pub struct TopicGroups(Vec<TopicGroup>);
+pub(crate) struct TopicGroups(Vec<TopicGroup>);
 
 #[derive(Debug)]
 struct TopicGroup {
@@ -84,7 +84,7 @@ struct TopicGroup {
 impl TopicGroups {
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(raw_config: &RawConfig) -> Result<TopicGroups, ConnectError> {
+    pub(crate) fn from_config(raw_config: &RawConfig) -> Result<TopicGroups, ConnectError> {
         let names = listed(raw_config.get("topic.creation.groups")).filter(|name| *name != "default");
         let default = TopicGroup::from_config(raw_config, "default", &NewTopic::default())?;
         let groups = names.map(|name| TopicGroup::from_config(raw_config, name, &default.topic));
@@ -94,7 +94,7 @@ impl TopicGroups {
     }
 
     /// The topic to create; `None` if the settings leave that to the broker.
-    pub fn topic(&self, name: &Str) -> Option<NewTopic> {
+    pub(crate) fn topic(&self, name: &Str) -> Option<NewTopic> {
         let matches = |patterns: &[Regex]| patterns.iter().any(|pattern| pattern.is_match(name));
         let is_meant =
             |group: &&TopicGroup| group.include.as_deref().is_none_or(matches) && !matches(&group.exclude);

@@ -17,7 +17,7 @@ use crate::settings::RawConfig;
 /// # Errors
 /// [`ConnectError::Config`] if a provider does not have the secret, or may not give it; [`ConnectError::Unavailable`] if
 /// a mounted file has not arrived yet.
-pub fn resolve(raw_config: &RawConfig, worker: &RawConfig) -> Result<RawConfig, ConnectError> {
+pub(crate) fn resolve(raw_config: &RawConfig, worker: &RawConfig) -> Result<RawConfig, ConnectError> {
     let mut resolved = raw_config.clone();
     for (name, value) in &mut resolved {
         if value.contains("${") {

@@ -17,7 +17,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 const SLOW_FAILURE: Duration = Duration::from_secs(10);
 
 /// A task that has neither an error nor progress for this long is reported.
-pub const STALLED_AFTER: Duration = Duration::from_secs(120);
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(120);
 
 /// The pause after a write's first failure.
 const WRITE_BACKOFF: Duration = Duration::from_millis(200);
@@ -37,7 +37,7 @@ const GROW_AFTER_WRITES: u32 = 8;
 
 /// A connector's settings for retries.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RetryPolicy {
+pub(crate) struct RetryPolicy {
     /// After this many failures, the status reports them.
     attempts: i64,
     first_pause: Duration,
@@ -47,7 +47,7 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    pub fn from_settings(settings: &Settings) -> RetryPolicy {
+    pub(crate) fn from_settings(settings: &Settings) -> RetryPolicy {
         // Only database connectors have their own settings for this.
         let own = |name, otherwise| {
             if settings.knows(name) {
@@ -80,7 +80,7 @@ fn backoff(first_pause: Duration, failures: u32) -> Duration {
 
 /// What a task remembers from one attempt to the next.
 #[derive(Debug)]
-pub struct TaskRecovery {
+pub(crate) struct TaskRecovery {
     /// The failed attempts since the task was last stable.
     failures: u32,
     failing_since: Option<Instant>,
@@ -103,7 +103,7 @@ pub struct TaskRecovery {
 
 /// What follows a failed attempt.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NextAttempt {
+pub(crate) struct NextAttempt {
     pub pause: Duration,
     /// Whether the status has to show the error.
     pub is_reported: bool,
@@ -112,7 +112,7 @@ pub struct NextAttempt {
 }
 
 impl TaskRecovery {
-    pub fn new(now: Instant) -> TaskRecovery {
+    pub(crate) fn new(now: Instant) -> TaskRecovery {
         TaskRecovery {
             failures: 0,
             failing_since: None,
@@ -126,14 +126,14 @@ impl TaskRecovery {
         }
     }
 
-    pub fn begin_attempt(&mut self, now: Instant) {
+    pub(crate) fn begin_attempt(&mut self, now: Instant) {
         self.working_since = None;
         self.progress_at = now;
         self.warnings_trace = None;
     }
 
     /// The task has copied records, or found that there are none. Returns whether that changes its status.
-    pub fn on_progress(&mut self, now: Instant) -> bool {
+    pub(crate) fn on_progress(&mut self, now: Instant) -> bool {
         self.progress_at = now;
         self.has_unwritten_records = false;
         if now - *self.working_since.get_or_insert(now) > STABLE_AFTER {
@@ -146,12 +146,12 @@ impl TaskRecovery {
     /// A rebalance has refused a write. That is no failure, and the records may have to wait for their batch once more.
     ///
     /// So a task that is not FAILED forgets the write, and reading the records again counts as progress.
-    pub fn on_rebalance(&mut self) {
+    pub(crate) fn on_rebalance(&mut self) {
         self.has_unwritten_records &= self.failure_trace.is_some();
     }
 
     /// Counts a failed attempt of the task, and decides about the next one.
-    pub fn on_failure(&mut self, policy: &RetryPolicy, now: Instant) -> NextAttempt {
+    pub(crate) fn on_failure(&mut self, policy: &RetryPolicy, now: Instant) -> NextAttempt {
         self.failures = self.failures.saturating_add(1);
         let failing_for = now - *self.failing_since.get_or_insert(now);
         NextAttempt {
@@ -164,7 +164,7 @@ impl TaskRecovery {
     }
 
     /// When the task counts as stalled, unless it makes progress; `None` while its status shows an error anyway.
-    pub fn stalls_at(&self) -> Option<Instant> {
+    pub(crate) fn stalls_at(&self) -> Option<Instant> {
         self.failure_trace
             .is_none()
             .then(|| self.progress_at + STALLED_AFTER)
@@ -173,24 +173,24 @@ impl TaskRecovery {
 
 /// The most records in one write. It halves when a batch is split, and grows back while writes succeed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WriteLimit {
+pub(crate) struct WriteLimit {
     records_max: Option<usize>,
     full_writes: u32,
 }
 
 impl WriteLimit {
-    pub fn records_max(self) -> usize {
+    pub(crate) fn records_max(self) -> usize {
         self.records_max.unwrap_or(usize::MAX)
     }
 
-    pub fn on_split(&mut self, records: usize) {
+    pub(crate) fn on_split(&mut self, records: usize) {
         debug_assert!(records > 1, "a single record cannot be split");
         self.records_max = Some(records.div_ceil(2));
         self.full_writes = 0;
     }
 
     /// Counts a successful write if it was as large as the limit, and doubles the limit after enough of them.
-    pub fn on_written(&mut self, records: usize) {
+    pub(crate) fn on_written(&mut self, records: usize) {
         self.full_writes += u32::from(records >= self.records_max());
         if self.full_writes == GROW_AFTER_WRITES {
             self.records_max = self.records_max().checked_mul(2);
@@ -201,7 +201,7 @@ impl WriteLimit {
 
 /// How the other system can recognise a repeated write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteKind {
+pub(crate) enum WriteKind {
     /// At best by an id that a restart of the task may change.
     Unannounced,
     /// By the id of a batch that this task has formed.
@@ -212,7 +212,7 @@ pub enum WriteKind {
 
 /// A sink's failed writes since its last successful one.
 #[derive(Debug)]
-pub struct WriteRetries {
+pub(crate) struct WriteRetries {
     failures: u32,
     /// How many of the last ones may be due to their size.
     size_failures: u32,
@@ -224,7 +224,7 @@ pub struct WriteRetries {
 
 /// What follows a failed write.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NextWrite {
+pub(crate) enum NextWrite {
     Repeat {
         pause: Duration,
     },
@@ -237,7 +237,7 @@ pub enum NextWrite {
 }
 
 impl WriteRetries {
-    pub fn new(kind: WriteKind, policy: &RetryPolicy) -> WriteRetries {
+    pub(crate) fn new(kind: WriteKind, policy: &RetryPolicy) -> WriteRetries {
         WriteRetries {
             failures: 0,
             size_failures: 0,
@@ -247,12 +247,12 @@ impl WriteRetries {
         }
     }
 
-    pub fn may_be_written(&self) -> bool {
+    pub(crate) fn may_be_written(&self) -> bool {
         self.may_be_written
     }
 
     /// Whether the status has to show the last error.
-    pub fn is_reported(&self, failing_for: Duration) -> bool {
+    pub(crate) fn is_reported(&self, failing_for: Duration) -> bool {
         self.failures >= WRITE_ATTEMPTS || failing_for >= SLOW_FAILURE
     }
 
@@ -260,7 +260,7 @@ impl WriteRetries {
     ///
     /// A write that the other system may have stored is never split. One that it has refused for its size is
     /// split at once, which counts as no failure.
-    pub fn on_failure(&mut self, hint: RetryHint, records: usize, failing_for: Duration) -> NextWrite {
+    pub(crate) fn on_failure(&mut self, hint: RetryHint, records: usize, failing_for: Duration) -> NextWrite {
         use RetryHint::{Divisible, MaybeTooLarge, NotSent, TooLarge, TooLargeAndReplaceable, Unchanged};
         match hint {
             Unchanged | MaybeTooLarge => self.may_be_written = true,

@@ -53,7 +53,7 @@ pub(crate) struct WorkerShared {
 }
 
 impl WorkerShared {
-    pub fn state(&self) -> MutexGuard<'_, ClusterState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, ClusterState> {
         lock(&self.state)
     }
 
@@ -74,7 +74,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// Those of writing the topic.
-    pub async fn write_and_read_back(
+    pub(crate) async fn write_and_read_back(
         &self,
         topic: &Str,
         records: Vec<(String, Option<Json>)>,
@@ -106,7 +106,7 @@ impl WorkerShared {
     }
 
     /// Records that a connector uses a topic.
-    pub async fn record_active_topic(&self, connector: &str, task: usize, topic: &Str) {
+    pub(crate) async fn record_active_topic(&self, connector: &str, task: usize, topic: &Str) {
         if self.state().topics(connector).any(|known| **known == **topic) {
             return;
         }
@@ -126,7 +126,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// Those of reading the topic.
-    pub async fn positions(&self, connector: &str) -> Result<SourceOffsets, ConnectError> {
+    pub(crate) async fn positions(&self, connector: &str) -> Result<SourceOffsets, ConnectError> {
         let mut held = self.positions.lock().await;
         let (topic_log, known) = match &mut *held {
             Some(held) => held,
@@ -153,7 +153,7 @@ impl WorkerShared {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if there is no such secret.
-    pub fn resolved(&self, raw_config: &RawConfig) -> Result<RawConfig, ConnectError> {
+    pub(crate) fn resolved(&self, raw_config: &RawConfig) -> Result<RawConfig, ConnectError> {
         providers::resolve(&without_owner(raw_config), &self.options.defaults)
     }
 }

@@ -17,7 +17,7 @@ use crate::connector::{Source, SourceOffsets};
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The topic's consumer for one task.
-pub struct SignalTopic {
+pub(crate) struct SignalTopic {
     cluster: Cluster,
     /// The positions that the task began with.
     committed: SourceOffsets,
@@ -27,7 +27,7 @@ pub struct SignalTopic {
 }
 
 impl SignalTopic {
-    pub fn new(cluster: Cluster, committed: SourceOffsets) -> SignalTopic {
+    pub(crate) fn new(cluster: Cluster, committed: SourceOffsets) -> SignalTopic {
         SignalTopic {
             cluster,
             committed,
@@ -37,7 +37,7 @@ impl SignalTopic {
     }
 
     /// Gives the waiting signals to the source; returns the positions to commit with its next poll.
-    pub async fn deliver(&mut self, source: &mut impl Source) -> Result<SourceOffsets, ConnectError> {
+    pub(crate) async fn deliver(&mut self, source: &mut impl Source) -> Result<SourceOffsets, ConnectError> {
         let mut read = SourceOffsets::default();
         let Some((topic, key)) = source.signal_topic().filter(|_| Instant::now() >= self.due) else {
             return Ok(read);

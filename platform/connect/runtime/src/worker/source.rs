@@ -33,7 +33,7 @@ use crate::settings::Settings;
 use crate::{ConnectError, stale_rows};
 
 /// The other names that Kafka Connect takes for every source.
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::served("topic.creation.*"),
     NameRule::without_effect("topic.creation.enable", "it is a setting of the worker"),
     NameRule::without_effect(
@@ -106,7 +106,7 @@ struct SourceWriter<'a> {
 }
 
 /// Runs until the task is stopped.
-pub async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectError> {
+pub(crate) async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectError> {
     let settings = context.checked()?;
     // The same id as in Kafka. It does not depend on the worker, so each task has only one producer.
     let id = format!(

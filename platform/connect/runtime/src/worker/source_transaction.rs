@@ -19,7 +19,7 @@ const NEXT_POLL_WAIT: Duration = Duration::from_millis(10);
 
 /// The polls that a task has sent and not yet committed.
 #[derive(Debug)]
-pub struct SourceTransaction {
+pub(crate) struct SourceTransaction {
     /// Zero if each poll is committed alone.
     age_max: Duration,
     /// `None` between two transactions.
@@ -33,7 +33,11 @@ pub struct SourceTransaction {
 
 impl SourceTransaction {
     /// A user who sets the size of a poll, or `transaction.boundary`, gets a transaction for each poll, as in Kafka.
-    pub fn new(raw_config: &RawConfig, size_setting: Option<&str>, timeout: Duration) -> SourceTransaction {
+    pub(crate) fn new(
+        raw_config: &RawConfig,
+        size_setting: Option<&str>,
+        timeout: Duration,
+    ) -> SourceTransaction {
         let is_set = |name: &str| raw_config.get(name).is_some_and(|value| !value.trim().is_empty());
         SourceTransaction {
             age_max: match size_setting.is_some_and(is_set) || is_set("transaction.boundary") {
@@ -47,12 +51,12 @@ impl SourceTransaction {
         }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.began.is_some()
     }
 
     /// Adds a poll that is about to be sent.
-    pub fn add(&mut self, polled: &PollResult, now: Instant) {
+    pub(crate) fn add(&mut self, polled: &PollResult, now: Instant) {
         self.began.get_or_insert(now);
         self.has_records |= !polled.records.is_empty();
         let earlier = std::mem::replace(&mut self.positions, polled.positions.clone());
@@ -60,18 +64,18 @@ impl SourceTransaction {
     }
 
     /// How long to wait for the next poll, once the last one is sent; `None` to commit now.
-    pub fn next_poll_wait(&self, has_backlog: bool, now: Instant) -> Option<Duration> {
+    pub(crate) fn next_poll_wait(&self, has_backlog: bool, now: Instant) -> Option<Duration> {
         let is_young = now - self.began? < self.age_max;
         (has_backlog && is_young && self.has_committed_records).then_some(NEXT_POLL_WAIT)
     }
 
     /// Whether a poll may follow others in their transaction. A notice needs all earlier records in their topics.
-    pub fn accepts(polled: &PollResult) -> bool {
+    pub(crate) fn accepts(polled: &PollResult) -> bool {
         !polled.records.is_empty() && !stale_rows::has_notice(&polled.records)
     }
 
     /// Ends the transaction, and returns the positions to commit with it.
-    pub fn end(&mut self) -> SourceOffsets {
+    pub(crate) fn end(&mut self) -> SourceOffsets {
         self.began = None;
         self.has_committed_records |= std::mem::take(&mut self.has_records);
         std::mem::take(&mut self.positions)

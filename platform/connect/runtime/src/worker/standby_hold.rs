@@ -94,7 +94,7 @@ pub(super) struct StandbyHold {
 }
 
 impl StandbyHold {
-    pub fn new(cluster: Cluster, age_max: Duration) -> StandbyHold {
+    pub(crate) fn new(cluster: Cluster, age_max: Duration) -> StandbyHold {
         StandbyHold {
             admin: Admin::new(cluster),
             age_max,
@@ -105,17 +105,17 @@ impl StandbyHold {
         }
     }
 
-    pub fn status_warning(&self) -> Option<String> {
+    pub(crate) fn status_warning(&self) -> Option<String> {
         let warning = "the standby's last complete cut is older than klamm.standby.wait.ms, so a failover may leave a gap";
         self.is_standby_late.then(|| warning.to_owned())
     }
 
-    pub fn has_positions(&self) -> bool {
+    pub(crate) fn has_positions(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Takes the positions of a commit, and returns those up to which the source's system may delete now.
-    pub async fn on_commit(&mut self, positions: &SourceOffsets) -> SourceOffsets {
+    pub(crate) async fn on_commit(&mut self, positions: &SourceOffsets) -> SourceOffsets {
         update_positions(&mut self.held.uncounted, positions);
         let now = Instant::now();
         if self.has_positions() && now >= self.check_due && !self.age_max.is_zero() {

@@ -38,7 +38,7 @@ pub(crate) fn without_owner(raw_config: &RawConfig) -> RawConfig {
 
 /// The target state of a connector (Kafka: `TargetState`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TargetState {
+pub(crate) enum TargetState {
     /// It is running.
     #[default]
     Started,
@@ -50,7 +50,7 @@ pub enum TargetState {
 
 impl TargetState {
     /// Parses the name in the REST interface.
-    pub fn from_name(name: &str) -> Option<TargetState> {
+    pub(crate) fn from_name(name: &str) -> Option<TargetState> {
         Some(match name {
             "RUNNING" | "STARTED" => TargetState::Started,
             "PAUSED" => TargetState::Paused,
@@ -60,7 +60,7 @@ impl TargetState {
     }
 
     /// The record's value. Workers before 3.5 only know the states started and paused.
-    pub fn to_json(self) -> Json {
+    pub(crate) fn to_json(self) -> Json {
         match self {
             TargetState::Started => json!({"state": "STARTED", "state.v2": "STARTED"}),
             TargetState::Paused => json!({"state": "PAUSED", "state.v2": "PAUSED"}),
@@ -69,7 +69,7 @@ impl TargetState {
     }
 
     /// The status of a unit in this state.
-    pub fn status(self) -> &'static str {
+    pub(crate) fn status(self) -> &'static str {
         match self {
             TargetState::Started => "RUNNING",
             TargetState::Paused => "PAUSED",
@@ -80,7 +80,7 @@ impl TargetState {
 
 /// A connector or a task, which runs on one worker at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WorkUnit {
+pub(crate) enum WorkUnit {
     /// The connector itself, which divides its work into tasks.
     Connector(String),
     /// One of its tasks.
@@ -89,14 +89,14 @@ pub enum WorkUnit {
 
 impl WorkUnit {
     /// The connector it belongs to.
-    pub fn connector(&self) -> &str {
+    pub(crate) fn connector(&self) -> &str {
         match self {
             WorkUnit::Connector(name) | WorkUnit::Task(name, _) => name,
         }
     }
 
     /// The key of its status.
-    pub fn status_key(&self) -> String {
+    pub(crate) fn status_key(&self) -> String {
         match self {
             WorkUnit::Connector(name) => format!("status-connector-{name}"),
             WorkUnit::Task(name, task) => format!("status-task-{name}-{task}"),
@@ -124,7 +124,7 @@ impl WorkUnit {
 
 /// The status of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnitStatus {
+pub(crate) struct UnitStatus {
     /// RUNNING, PAUSED, STOPPED, FAILED, UNASSIGNED or RESTARTING.
     pub state: String,
     /// The error, if it has failed.
@@ -135,7 +135,7 @@ pub struct UnitStatus {
 
 /// A connector's config, target state and task configs.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Connector {
+pub(crate) struct Connector {
     /// Its settings.
     pub settings: RawConfig,
     /// Its target state.
@@ -150,7 +150,7 @@ pub struct Connector {
 
 /// The config and target state with which a unit is assigned to a worker. If they change, the unit is restarted.
 #[derive(Clone, Debug, PartialEq)]
-pub struct UnitAssignment {
+pub(crate) struct UnitAssignment {
     /// The settings of the connector or task.
     pub settings: RawConfig,
     /// Whether to run the unit, or only to report that it is paused.
@@ -159,7 +159,7 @@ pub struct UnitAssignment {
 
 /// A request to restart units, which is not part of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestartRequest {
+pub(crate) struct RestartRequest {
     /// The connector.
     pub connector: String,
     /// A single task; nothing else is restarted.
@@ -172,7 +172,7 @@ pub struct RestartRequest {
 
 impl RestartRequest {
     /// Whether the request applies to a unit.
-    pub fn concerns(&self, unit: &WorkUnit, status: Option<&UnitStatus>) -> bool {
+    pub(crate) fn concerns(&self, unit: &WorkUnit, status: Option<&UnitStatus>) -> bool {
         let meant = match (unit, self.task) {
             (WorkUnit::Connector(name), None) => *name == self.connector,
             (WorkUnit::Task(name, _), None) => *name == self.connector && self.include_tasks,
@@ -185,7 +185,7 @@ impl RestartRequest {
 
 /// The state that all workers share.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterState {
+pub(crate) struct ClusterState {
     connectors: BTreeMap<String, Connector>,
     statuses: BTreeMap<WorkUnit, UnitStatus>,
     counts: BTreeMap<WorkUnit, TaskCounts>,
@@ -198,7 +198,7 @@ pub struct ClusterState {
 
 impl ClusterState {
     /// Applies a record of the config topic. Ignores unknown ones.
-    pub fn apply_settings(&mut self, key: &str, value: Option<&Json>) -> Option<RestartRequest> {
+    pub(crate) fn apply_settings(&mut self, key: &str, value: Option<&Json>) -> Option<RestartRequest> {
         let value = value.filter(|value| !value.is_null());
         // Only Java's leader writes a key for its requests, and only Java's tasks name their class.
         if key == "session-key" {
@@ -256,7 +256,7 @@ impl ClusterState {
     }
 
     /// Applies a record of the status topic.
-    pub fn apply_status(&mut self, key: &str, value: Option<&Json>) {
+    pub(crate) fn apply_status(&mut self, key: &str, value: Option<&Json>) {
         let value = value.filter(|value| !value.is_null());
         if let Some(topic) = key.strip_prefix("status-topic-") {
             let Some((topic, name)) = topic.split_once(":connector-") else {
@@ -299,26 +299,26 @@ impl ClusterState {
     }
 
     /// All connectors with settings, by name.
-    pub fn connectors(&self) -> impl Iterator<Item = (&String, &Connector)> {
+    pub(crate) fn connectors(&self) -> impl Iterator<Item = (&String, &Connector)> {
         self.connectors
             .iter()
             .filter(|(_, connector)| !connector.settings.is_empty())
     }
 
     /// The connector with this name.
-    pub fn connector(&self, name: &str) -> Option<&Connector> {
+    pub(crate) fn connector(&self, name: &str) -> Option<&Connector> {
         self.connectors
             .get(name)
             .filter(|connector| !connector.settings.is_empty())
     }
 
     /// Topics that a connector has used.
-    pub fn topics(&self, connector: &str) -> impl Iterator<Item = &String> {
+    pub(crate) fn topics(&self, connector: &str) -> impl Iterator<Item = &String> {
         self.topics.get(connector).into_iter().flatten()
     }
 
     /// The latest status of a unit.
-    pub fn status(&self, unit: &WorkUnit) -> Option<&UnitStatus> {
+    pub(crate) fn status(&self, unit: &WorkUnit) -> Option<&UnitStatus> {
         self.statuses.get(unit)
     }
 
@@ -341,7 +341,7 @@ impl ClusterState {
     /// The tasks of a connector are assigned round-robin, beginning at a worker that depends on the connector's name.
     /// So all workers compute the same result, however far each has read, and a new connector does not move the tasks
     /// of others.
-    pub fn assignments(&self, workers: &[String], worker: &str) -> BTreeMap<WorkUnit, UnitAssignment> {
+    pub(crate) fn assignments(&self, workers: &[String], worker: &str) -> BTreeMap<WorkUnit, UnitAssignment> {
         let mut assignments = BTreeMap::new();
         if workers.is_empty() {
             return assignments;

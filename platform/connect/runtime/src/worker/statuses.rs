@@ -22,11 +22,11 @@ const REPAIR_DELAY: Duration = Duration::from_secs(1);
 const REPAIR_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Statuses by unit.
-pub type Statuses = BTreeMap<WorkUnit, UnitStatus>;
+pub(crate) type Statuses = BTreeMap<WorkUnit, UnitStatus>;
 
 impl WorkerShared {
     /// Writes the status of a unit. An error is only logged, as the unit can continue without it.
-    pub async fn report(&self, unit: &WorkUnit, state: &str, trace: Option<String>) {
+    pub(crate) async fn report(&self, unit: &WorkUnit, state: &str, trace: Option<String>) {
         let status = UnitStatus {
             state: state.to_owned(),
             trace: trace.map(|trace| klamm_http::redact::message(&trace).into_owned()),

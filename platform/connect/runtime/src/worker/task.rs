@@ -29,21 +29,21 @@ const TASK_BYTES: usize = 128 << 10;
 
 /// A signal to stop, sent by dropping the sender.
 #[derive(Clone, Debug)]
-pub struct StopSignal(pub watch::Receiver<()>);
+pub(crate) struct StopSignal(pub watch::Receiver<()>);
 
 impl StopSignal {
     /// Waits for the signal to stop.
-    pub async fn requested(&mut self) {
+    pub(crate) async fn requested(&mut self) {
         while self.0.changed().await.is_ok() {}
     }
 }
 
 /// Checks settings by the tables of a task's connector.
-pub type ConfigCheck = Arc<dyn Fn(&RawConfig) -> Result<Settings, ConnectError> + Send + Sync>;
+pub(crate) type ConfigCheck = Arc<dyn Fn(&RawConfig) -> Result<Settings, ConnectError> + Send + Sync>;
 
 /// The context of a task.
 #[derive(Clone)]
-pub struct TaskContext {
+pub(crate) struct TaskContext {
     pub(crate) shared: Arc<WorkerShared>,
     /// The connector's name.
     pub connector: String,
@@ -89,7 +89,7 @@ impl TaskContext {
     ///
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn checked(&self) -> Result<Settings, ConnectError> {
+    pub(crate) fn checked(&self) -> Result<Settings, ConnectError> {
         (self.admit)(&self.shared.resolved(&self.settings)?)
     }
 
@@ -110,7 +110,7 @@ impl TaskContext {
     }
 
     /// Reports that the task has started. One that is FAILED stays so until it makes progress.
-    pub async fn report_running(&self) {
+    pub(crate) async fn report_running(&self) {
         Login::Connector.note_success();
         self.write_status().await;
     }
@@ -135,7 +135,7 @@ impl TaskContext {
     }
 
     /// Reports that the task waits for another system, until it makes progress.
-    pub async fn report_waiting(&self, error: &ConnectError) {
+    pub(crate) async fn report_waiting(&self, error: &ConnectError) {
         self.report_failure(error, "\nIt is tried again.").await;
     }
 
@@ -175,7 +175,7 @@ impl TaskContext {
     ///
     /// # Errors
     /// Those of reading the topic.
-    pub async fn positions(&self) -> Result<SourceOffsets, ConnectError> {
+    pub(crate) async fn positions(&self) -> Result<SourceOffsets, ConnectError> {
         self.shared.positions(&self.connector).await
     }
 }
@@ -184,11 +184,11 @@ impl TaskContext {
 const SECRET_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs a task until it ends or fails.
-pub type TaskRunner = fn(TaskContext) -> BoxFuture<Result<(), ConnectError>>;
+pub(crate) type TaskRunner = fn(TaskContext) -> BoxFuture<Result<(), ConnectError>>;
 
 /// Runs a task until it is stopped, and starts it again after errors, as [`TaskRecovery`] decides. After an error that
 /// concerns a record, a setting or a gap, the task is FAILED until its settings change or it is restarted.
-pub async fn supervise(run: TaskRunner, context: TaskContext) {
+pub(crate) async fn supervise(run: TaskRunner, context: TaskContext) {
     let attempts = login::remembered(run_attempts(run, context.clone()));
     context.with_account(attempts).await;
 }
@@ -267,7 +267,7 @@ fn is_fenced(error: &klamm_client::Error) -> bool {
 }
 
 /// The text of an error for a status: the error, the task, and the worker.
-pub fn describe(connector: &str, task: Option<usize>, error: &ConnectError) -> String {
+pub(crate) fn describe(connector: &str, task: Option<usize>, error: &ConnectError) -> String {
     let kind = match error {
         ConnectError::Config(_) => "org.apache.kafka.common.config.ConfigException",
         ConnectError::Record(_) => "org.apache.kafka.connect.errors.DataException",

@@ -11,7 +11,7 @@ use klamm_protocol::record::{BatchBuilder, BatchHeader, Compression, HeaderRef};
 
 /// The settings of a topic that concern single records. An unknown one is `None`, and refuses nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TopicLimits {
+pub(crate) struct TopicLimits {
     batch_bytes_max: Option<usize>,
     needs_keys: bool,
     before_ms_max: Option<i64>,
@@ -20,7 +20,7 @@ pub struct TopicLimits {
 
 impl TopicLimits {
     /// `None` if the topic does not exist yet, or the worker may not describe it.
-    pub async fn read(cluster: &Cluster, topic: &Str) -> Option<TopicLimits> {
+    pub(crate) async fn read(cluster: &Cluster, topic: &Str) -> Option<TopicLimits> {
         let resource = ConfigResource::Topic(topic.clone());
         let admin = Admin::new(cluster.clone());
         let entries = admin.configs(&resource, None, false).await.ok()?;
@@ -42,7 +42,7 @@ impl TopicLimits {
     }
 
     /// How many bytes of records may share a batch, if the producer's own batches could be too large for the topic.
-    pub fn shared_bytes_max(&self, options: &ProducerOptions) -> Option<usize> {
+    pub(crate) fn shared_bytes_max(&self, options: &ProducerOptions) -> Option<usize> {
         let bytes_max = self
             .batch_bytes_max
             .filter(|bytes| *bytes < options.batch_bytes)?;
@@ -50,7 +50,7 @@ impl TopicLimits {
     }
 
     /// Why the topic would refuse a record.
-    pub fn refusal(&self, record: &ProducerRecord, codec: Compression, now_ms: i64) -> Option<String> {
+    pub(crate) fn refusal(&self, record: &ProducerRecord, codec: Compression, now_ms: i64) -> Option<String> {
         if self.needs_keys && record.key.is_none() {
             return Some("it has no key, which a compacted topic needs".to_owned());
         }

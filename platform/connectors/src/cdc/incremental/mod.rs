@@ -46,7 +46,7 @@ const KEYLESS_ROWS_MAX: usize = 10_000;
 
 /// The position in the change stream at which a chunk is emitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ChunkPlacement {
+pub(crate) enum ChunkPlacement {
     /// Before the first transaction that its view does not contain.
     Exact,
     /// At the log's end as of when the chunk was read. Rows that change before that position are dropped from the
@@ -55,7 +55,7 @@ pub enum ChunkPlacement {
 }
 
 /// A column of the key that a table is read by.
-pub struct KeyColumn {
+pub(crate) struct KeyColumn {
     /// Its quoted name.
     pub name: String,
     /// The expression for its value in a bound.
@@ -63,7 +63,7 @@ pub struct KeyColumn {
 }
 
 /// How the chunks of a table are queried.
-pub struct ChunkQuery {
+pub(crate) struct ChunkQuery {
     pub from: String,
     /// The list of the columns that [`ChunkView::record`] takes.
     pub columns: String,
@@ -77,7 +77,7 @@ pub struct ChunkQuery {
 }
 
 /// A table in an open transaction that obeys rule 1. No statement can change its definition.
-pub trait ChunkView: Send + Sync {
+pub(crate) trait ChunkView: Send + Sync {
     fn chunk_query(&self) -> ChunkQuery;
 
     /// The text under which a key column's value is stored in a bound.
@@ -107,7 +107,7 @@ struct ChunkWindow {
 
 /// Reads the chunks of the first table in a [`IncrementalProgress`].
 #[derive(Default)]
-pub struct IncrementalSnapshot {
+pub(crate) struct IncrementalSnapshot {
     window: Option<ChunkWindow>,
     not_before: Option<Instant>,
     /// How often a chunk has met a locked row, minus the chunks that succeeded since. Each count halves the next
@@ -119,7 +119,11 @@ pub struct IncrementalSnapshot {
 
 impl IncrementalSnapshot {
     /// When the next chunk is to be read, and of which table.
-    pub fn next_due(&self, progress: &IncrementalProgress, now: Instant) -> Option<(Instant, TableId)> {
+    pub(crate) fn next_due(
+        &self,
+        progress: &IncrementalProgress,
+        now: Instant,
+    ) -> Option<(Instant, TableId)> {
         let first = progress
             .tables
             .front()
@@ -128,12 +132,12 @@ impl IncrementalSnapshot {
     }
 
     /// The table whose chunk waits for the stream.
-    pub fn waiting(&self) -> Option<&TableId> {
+    pub(crate) fn waiting(&self) -> Option<&TableId> {
         self.window.as_ref().map(|window| &window.table)
     }
 
     /// Removes a row from the window, because the stream has a newer change with the full row.
-    pub fn deduplicate(&mut self, row: &str) {
+    pub(crate) fn deduplicate(&mut self, row: &str) {
         if let Some(window) = &mut self.window
             && let Some(at) = window.rows.remove(row)
         {
@@ -143,18 +147,18 @@ impl IncrementalSnapshot {
 
     /// Discards the waiting chunk if it belongs to this table, which a statement has changed. The chunk is then read
     /// again.
-    pub fn invalidate(&mut self, table: &TableId) {
+    pub(crate) fn invalidate(&mut self, table: &TableId) {
         self.window.take_if(|window| window.table == *table);
     }
 
     /// Discards the waiting chunk. Call this when the queue has changed, since the chunk's table may no longer be the
     /// first.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.window, self.not_before) = (None, None);
     }
 
     /// Applies a signal, and returns whether it was valid. An invalid one is logged.
-    pub async fn signal(
+    pub(crate) async fn signal(
         &mut self,
         signal: Json,
         captured: &[TableId],
@@ -169,7 +173,7 @@ impl IncrementalSnapshot {
 
     /// Emits the waiting chunk (rule 2). Call this between transactions, when the stream has reached the chunk's
     /// position.
-    pub fn release(&mut self, progress: &mut IncrementalProgress, records: &mut Vec<Record>) {
+    pub(crate) fn release(&mut self, progress: &mut IncrementalProgress, records: &mut Vec<Record>) {
         let Some(window) = self.window.take() else { return };
         records.extend(window.records.into_iter().flatten());
         progress.advance(window.rest);
@@ -180,7 +184,7 @@ impl IncrementalSnapshot {
     ///
     /// # Errors
     /// If the connection is lost, or if a mandatory snapshot cannot be taken.
-    pub async fn read(
+    pub(crate) async fn read(
         &mut self,
         common: &CommonOptions,
         session: &mut impl Session,

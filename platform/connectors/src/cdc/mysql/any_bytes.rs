@@ -36,7 +36,7 @@ fn dialect(byte: u8) -> Dialect {
 }
 
 /// Reads the events after the first byte, as a file has them, and returns the number of records.
-pub fn binlog(input: &[u8]) -> usize {
+pub(crate) fn binlog(input: &[u8]) -> usize {
     let Some((first, mut rest)) = input.split_first() else {
         return 0;
     };
@@ -84,7 +84,7 @@ fn process(changes: &mut ChangeProcessor, event: &Event) -> usize {
 }
 
 /// Applies the statements after the first byte, which semicolons separate, and returns the number of known tables.
-pub fn ddl(input: &[u8]) -> usize {
+pub(crate) fn ddl(input: &[u8]) -> usize {
     let Some((first, rest)) = input.split_first() else {
         return 0;
     };

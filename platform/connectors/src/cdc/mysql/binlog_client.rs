@@ -16,7 +16,7 @@ const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
 const CANNOT_READ: u16 = 1236;
 
 /// Where a file's first event is.
-pub const FIRST_POS: u64 = 4;
+pub(crate) const FIRST_POS: u64 = 4;
 
 /// The server drops a reader that pauses for `net_write_timeout`. This one pauses while another reads a large group.
 /// Heartbeats come each second. The other variables say that checksums and MariaDB's own events are understood.
@@ -29,7 +29,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const SEEKING_MAX: Duration = Duration::from_secs(120);
 
 /// Why a binlog dump could not be opened.
-pub enum OpenDumpError {
+pub(crate) enum OpenDumpError {
     /// The server does not have the log from there on.
     NotAvailable(String),
     Failed(ConnectError),
@@ -42,7 +42,7 @@ impl<E: Into<ConnectError>> From<E> for OpenDumpError {
 }
 
 impl OpenDumpError {
-    pub fn error(self) -> ConnectError {
+    pub(crate) fn error(self) -> ConnectError {
         match self {
             OpenDumpError::NotAvailable(error_text) => ConnectError::Unavailable(error_text),
             OpenDumpError::Failed(error) => error,
@@ -51,7 +51,7 @@ impl OpenDumpError {
 }
 
 /// Queries the identity that distinguishes a server from its replicas.
-pub async fn identity(connection: &mut Connection) -> Result<String, MySqlError> {
+pub(crate) async fn identity(connection: &mut Connection) -> Result<String, MySqlError> {
     let is_mariadb = connection.server().flavor == Flavor::MariaDb;
     let rows = connection
         .rows(if is_mariadb {
@@ -63,7 +63,7 @@ pub async fn identity(connection: &mut Connection) -> Result<String, MySqlError>
     Ok(rows.first().map(|row| row.text(0)).unwrap_or_default())
 }
 
-pub struct BinlogClient {
+pub(crate) struct BinlogClient {
     connection: Connection,
     pub event_decoder: EventDecoder,
     pub grouper: EventGrouper,
@@ -82,7 +82,7 @@ pub struct BinlogClient {
 impl BinlogClient {
     /// Opens a binlog dump on the server with this identity. With `server_id` 0, the dump ends at the end of the
     /// binlog, and disconnects no other replica.
-    pub async fn open(
+    pub(crate) async fn open(
         address: &Address,
         server: &str,
         binlog: &BinlogPosition,
@@ -157,7 +157,7 @@ impl BinlogClient {
     }
 
     /// Opens a dump that ends at the end of the log.
-    pub async fn open_bounded(
+    pub(crate) async fn open_bounded(
         address: &Address,
         server: &str,
         at: &BinlogCoordinates,
@@ -198,12 +198,12 @@ impl BinlogClient {
     }
 
     /// How long the server may send nothing, not even a heartbeat.
-    pub fn silence_max(&self) -> Duration {
+    pub(crate) fn silence_max(&self) -> Duration {
         if self.is_seeking { SEEKING_MAX } else { SILENCE_MAX }
     }
 
     /// Waits for a frame; `false` at the end of the dump. The wait can be cancelled.
-    pub async fn receive(&mut self) -> Result<bool, ConnectError> {
+    pub(crate) async fn receive(&mut self) -> Result<bool, ConnectError> {
         if !self.has_ended {
             match self.connection.frame().await {
                 // The next start finds out whether the log is gone.
@@ -241,7 +241,7 @@ impl BinlogClient {
     }
 
     /// The next group that has arrived.
-    pub fn ready_group(&mut self) -> Result<Option<EventGroup>, ConnectError> {
+    pub(crate) fn ready_group(&mut self) -> Result<Option<EventGroup>, ConnectError> {
         while let Some(event) = self.ready_event()? {
             if let Some(group) = self
                 .grouper
@@ -255,7 +255,7 @@ impl BinlogClient {
     }
 
     /// The next event; `None` at the end of the dump.
-    pub async fn event(&mut self) -> Result<Option<Event>, ConnectError> {
+    pub(crate) async fn event(&mut self) -> Result<Option<Event>, ConnectError> {
         loop {
             let event = self.ready_event()?;
             if event.is_some() || !self.receive().await? {
@@ -265,13 +265,13 @@ impl BinlogClient {
     }
 
     /// Reads up to the next transaction, and returns the server's error if its `gtid_mode` forbids it to send that one.
-    pub async fn find_gtid_mode_refusal(mut self: Box<Self>) -> Option<String> {
+    pub(crate) async fn find_gtid_mode_refusal(mut self: Box<Self>) -> Option<String> {
         while matches!(self.event().await, Ok(Some(event)) if event.kind == kind::PREVIOUS_GTIDS) {}
         self.gtid_mode_refusal.take()
     }
 
     /// The next group; `None` at the end of the dump, and at a transaction that the server's `gtid_mode` withholds.
-    pub async fn group_unless_refused(&mut self) -> Result<Option<EventGroup>, ConnectError> {
+    pub(crate) async fn group_unless_refused(&mut self) -> Result<Option<EventGroup>, ConnectError> {
         match self.group().await {
             Err(_) if self.gtid_mode_refusal.is_some() => Ok(None),
             group => group,
@@ -279,7 +279,7 @@ impl BinlogClient {
     }
 
     /// The next group; `None` at the end of the dump.
-    pub async fn group(&mut self) -> Result<Option<EventGroup>, ConnectError> {
+    pub(crate) async fn group(&mut self) -> Result<Option<EventGroup>, ConnectError> {
         loop {
             let group = self.ready_group()?;
             if group.is_some() || !self.receive().await? {

@@ -40,7 +40,7 @@ impl CatalogEntry {
 
 /// What a statement has done to a captured table or database.
 #[derive(Clone, Debug, PartialEq)]
-pub enum TableEffect {
+pub(crate) enum TableEffect {
     /// The table's definition has changed. The text is Debezium's type of schema change: CREATE, ALTER or DROP.
     Defined(TableId, &'static str),
     /// The table has received rows that were not logged under its name. They may be all rows of the table `from`.
@@ -56,7 +56,7 @@ pub enum TableEffect {
 
 /// The context in which a statement ran.
 #[derive(Default)]
-pub struct StatementContext<'a> {
+pub(crate) struct StatementContext<'a> {
     /// The server's default character set; empty if it is not known.
     pub charset: &'a str,
     /// Whether it may have been about a temporary table, or has failed halfway.
@@ -66,7 +66,7 @@ pub struct StatementContext<'a> {
 }
 
 #[derive(Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     entries: BTreeMap<TableId, CatalogEntry>,
     /// The tables that have changed since the last call of [`Catalog::take_changes`].
     changed: BTreeSet<TableId>,
@@ -91,7 +91,7 @@ fn digest_of(name: &TableId, offset: &Json) -> u32 {
 }
 
 impl Catalog {
-    pub fn load(prefix: &str, positions: &SourceOffsets) -> Catalog {
+    pub(crate) fn load(prefix: &str, positions: &SourceOffsets) -> Catalog {
         let mut catalog = Catalog::default();
         for (partition, offset) in positions
             .iter()
@@ -121,21 +121,21 @@ impl Catalog {
     }
 
     /// A digest of all that is stored.
-    pub fn digest(&self) -> u32 {
+    pub(crate) fn digest(&self) -> u32 {
         self.digest
     }
 
     /// How many more uncaptured tables fit in without evicting one.
-    pub fn uncaptured_capacity(&self) -> usize {
+    pub(crate) fn uncaptured_capacity(&self) -> usize {
         UNCAPTURED_MAX.saturating_sub(self.uncaptured.len())
     }
 
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// Adds the offsets of what has changed.
-    pub fn take_changes(&mut self, prefix: &str, positions: &mut SourceOffsets) {
+    pub(crate) fn take_changes(&mut self, prefix: &str, positions: &mut SourceOffsets) {
         for name in std::mem::take(&mut self.changed) {
             let entry = self.entries.get(&name);
             positions.set(
@@ -151,17 +151,17 @@ impl Catalog {
         }
     }
 
-    pub fn get(&self, name: &TableId) -> Option<&Arc<TableDefinition>> {
+    pub(crate) fn get(&self, name: &TableId) -> Option<&Arc<TableDefinition>> {
         self.entries.get(name)?.definition.as_ref()
     }
 
     /// Whether a table was captured when it was last defined.
-    pub fn has(&self, name: &TableId) -> bool {
+    pub(crate) fn has(&self, name: &TableId) -> bool {
         self.entries.get(name).is_some_and(|entry| entry.is_captured)
     }
 
     /// The captured tables.
-    pub fn tables(&self) -> impl Iterator<Item = (&TableId, Option<&TableDefinition>)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&TableId, Option<&TableDefinition>)> {
         let tables = self
             .entries
             .iter()
@@ -171,13 +171,13 @@ impl Catalog {
     }
 
     /// The databases that are captured, or have a captured table. A name may come several times.
-    pub fn databases(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn databases(&self) -> impl Iterator<Item = &str> {
         let captured = self.entries.iter().filter(|(_, entry)| entry.is_captured);
         captured.map(|(name, _)| &*name.schema)
     }
 
     /// The captured tables that a statement will drop, replace or rename.
-    pub fn ended_by(&self, statement: &Statement) -> Vec<TableId> {
+    pub(crate) fn ended_by(&self, statement: &Statement) -> Vec<TableId> {
         let mut tables = match statement {
             Statement::DropDatabase(name)
             | Statement::CreateDatabase {
@@ -205,7 +205,12 @@ impl Catalog {
     }
 
     /// Notes that a table exists.
-    pub fn set(&mut self, options: &MySqlOptions, name: &TableId, definition: Option<Arc<TableDefinition>>) {
+    pub(crate) fn set(
+        &mut self,
+        options: &MySqlOptions,
+        name: &TableId,
+        definition: Option<Arc<TableDefinition>>,
+    ) {
         let is_captured = options.captures(name);
         let is_kept = is_captured || definition.is_some();
         self.last_order += 1;
@@ -223,12 +228,12 @@ impl Catalog {
         }
     }
 
-    pub fn remove(&mut self, name: &TableId) {
+    pub(crate) fn remove(&mut self, name: &TableId) {
         self.replace(name, None);
     }
 
     /// Removes all tables for which `is_selected` returns true.
-    pub fn forget(&mut self, is_selected: &dyn Fn(&TableId) -> bool) {
+    pub(crate) fn forget(&mut self, is_selected: &dyn Fn(&TableId) -> bool) {
         let names: Vec<TableId> = self
             .entries
             .keys()
@@ -260,7 +265,7 @@ impl Catalog {
     }
 
     /// The definition that a table would have after an ALTER TABLE, if that is known.
-    pub fn altered(&self, name: &TableId, alterations: &[Alteration]) -> Option<TableDefinition> {
+    pub(crate) fn altered(&self, name: &TableId, alterations: &[Alteration]) -> Option<TableDefinition> {
         self.get(name)?.altered(alterations, self.charset(&name.schema))
     }
 
@@ -269,7 +274,7 @@ impl Catalog {
     }
 
     /// Follows a statement, and returns what it has done to captured tables.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         options: &MySqlOptions,
         statement: &Statement,
@@ -454,7 +459,7 @@ fn rewrites_key(before: &TableDefinition, alterations: &[Alteration]) -> bool {
 }
 
 impl TableEffect {
-    pub fn table(&self) -> &TableId {
+    pub(crate) fn table(&self) -> &TableId {
         match self {
             TableEffect::Defined(table, _)
             | TableEffect::Filled { table, .. }

@@ -41,7 +41,7 @@ const WARNINGS_MAX: usize = 20;
 
 /// Decodes the server's statements and table names, by its SQL dialect and its collations.
 #[derive(Clone, Default)]
-pub struct SqlDecoder {
+pub(crate) struct SqlDecoder {
     pub dialect: Dialect,
     pub collations: Collations,
 }
@@ -52,7 +52,7 @@ impl SqlDecoder {
     }
 
     /// Returns the text of a statement and its parsed form; `None` if it is only a transaction boundary.
-    pub fn read(&self, query: &QueryEvent<'_>) -> Option<(String, Statement)> {
+    pub(crate) fn read(&self, query: &QueryEvent<'_>) -> Option<(String, Statement)> {
         if TransactionBoundary::parse(&query.sql).is_some() {
             return None;
         }
@@ -72,7 +72,7 @@ impl SqlDecoder {
     }
 
     /// The table in the bytes of [`name_of`].
-    pub fn table(&self, name: &[u8]) -> ParseResult<TableId> {
+    pub(crate) fn table(&self, name: &[u8]) -> ParseResult<TableId> {
         let (database, table) = names(name)?;
         Ok(TableId {
             schema: self.dialect.folded(&database),
@@ -82,7 +82,7 @@ impl SqlDecoder {
 }
 
 /// Why an event was not processed.
-pub enum EventError {
+pub(crate) enum EventError {
     /// The caller has to query the server for a table's definition. With `needs_proof`, it must be the definition at
     /// this binlog position.
     Undefined {
@@ -131,7 +131,7 @@ struct RowLayout {
 }
 
 #[derive(Default)]
-pub struct ChangeProcessor {
+pub(crate) struct ChangeProcessor {
     pub position: SourceOffset,
     pub catalog: Catalog,
     pub sql_decoder: SqlDecoder,
@@ -170,7 +170,7 @@ pub struct ChangeProcessor {
 }
 
 impl ChangeProcessor {
-    pub fn new(
+    pub(crate) fn new(
         options: &MySqlOptions,
         position: SourceOffset,
         catalog: Catalog,
@@ -191,7 +191,7 @@ impl ChangeProcessor {
     }
 
     /// The position after the records so far, and the definitions that have changed.
-    pub fn positions(&mut self, options: &MySqlOptions) -> SourceOffsets {
+    pub(crate) fn positions(&mut self, options: &MySqlOptions) -> SourceOffsets {
         // The records stay in the topic, so these warnings have to outlast a restart.
         let warnings = [
             &options.common.naming.inexact_key_warning,
@@ -223,7 +223,7 @@ impl ChangeProcessor {
     }
 
     /// Begins a group. Its events may be those of an XA transaction that it commits, which are in `rows`.
-    pub fn begin(&mut self, group: &EventGroup, rows: &EventGroup) {
+    pub(crate) fn begin(&mut self, group: &EventGroup, rows: &EventGroup) {
         let id = group.id();
         self.origin.gtid = group.gtid.as_ref().map(|_| id.as_str().into());
         self.passed = self.position.notes.begun.get(&id).cloned().unwrap_or_default();
@@ -244,7 +244,7 @@ impl ChangeProcessor {
     }
 
     /// Advances the position past a group.
-    pub fn end(&mut self, group: &EventGroup, records: &mut Vec<Record>) {
+    pub(crate) fn end(&mut self, group: &EventGroup, records: &mut Vec<Record>) {
         if !self.position.notes.begun.is_empty() {
             self.position.notes.begun.remove(&group.id());
         }
@@ -282,17 +282,17 @@ impl ChangeProcessor {
     }
 
     /// Call this when a table's changes are to be skipped from now on.
-    pub fn forget_layouts(&mut self) {
+    pub(crate) fn forget_layouts(&mut self) {
         self.layouts.clear();
     }
 
     /// The warnings that are stored with the offsets.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let stored = self.position.notes.warnings.iter().cloned();
         stored.chain(self.position.keyless.warning()).collect()
     }
 
-    pub fn warn(&mut self, warning: String) {
+    pub(crate) fn warn(&mut self, warning: String) {
         let warnings = &mut self.position.notes.warnings;
         if !warnings.contains(&warning) {
             tracing::warn!("{warning}");
@@ -303,7 +303,7 @@ impl ChangeProcessor {
 
     /// Processes event number `index` of a group. `lookups` has the results that earlier errors for this event have
     /// requested.
-    pub fn event(
+    pub(crate) fn event(
         &mut self,
         options: &MySqlOptions,
         (event, index): (&Event, u64),
@@ -639,7 +639,7 @@ impl ChangeProcessor {
 
 /// The gap that results when the binlog has a statement instead of its rows. The statement's text may contain values
 /// that masks hide.
-pub fn unlogged_write_gap(tables: Vec<TableId>) -> EventError {
+pub(crate) fn unlogged_write_gap(tables: Vec<TableId>) -> EventError {
     let which = tables
         .first()
         .map_or("captured tables".to_owned(), TableId::plain);

@@ -8,12 +8,12 @@ use encoding_rs as encodings;
 use super::code_pages;
 
 /// The character set of each collation, by its id.
-pub type Collations = BTreeMap<u16, String>;
+pub(crate) type Collations = BTreeMap<u16, String>;
 
-pub const BINARY: &str = "binary";
+pub(crate) const BINARY: &str = "binary";
 
 /// The name that all servers understand alike.
-pub fn canonical(name: &str) -> String {
+pub(crate) fn canonical(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "utf8" => "utf8mb3".to_owned(),
         name => name.to_owned(),
@@ -21,13 +21,13 @@ pub fn canonical(name: &str) -> String {
 }
 
 /// `None` for the collations of MariaDB that fit several character sets.
-pub fn of_collation(name: &str) -> Option<String> {
+pub(crate) fn of_collation(name: &str) -> Option<String> {
     let charset = canonical(name.split('_').next()?);
     (!charset.starts_with("uca")).then_some(charset)
 }
 
 /// The maximum number of bytes of a character.
-pub fn width(charset: &str) -> u32 {
+pub(crate) fn width(charset: &str) -> u32 {
     match charset {
         "utf8mb4" | "utf16" | "utf16le" | "utf32" | "gb18030" => 4,
         "utf8mb3" | "ujis" | "eucjpms" => 3,
@@ -38,7 +38,7 @@ pub fn width(charset: &str) -> u32 {
 
 /// How to decode text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum CharsetDecoder {
+pub(crate) enum CharsetDecoder {
     Utf8,
     Utf32,
     Table(&'static encodings::Encoding),
@@ -78,7 +78,7 @@ const BIG5: &[(char, char)] = &[
 ];
 
 impl CharsetDecoder {
-    pub fn for_charset(charset: &str) -> CharsetDecoder {
+    pub(crate) fn for_charset(charset: &str) -> CharsetDecoder {
         CharsetDecoder::Table(match charset {
             "utf8mb4" | "utf8mb3" | BINARY => return CharsetDecoder::Utf8,
             "utf32" => return CharsetDecoder::Utf32,
@@ -144,7 +144,7 @@ impl CharsetDecoder {
     }
 
     /// `None` for bytes that are no known text.
-    pub fn decode(self, bytes: &[u8]) -> Option<Cow<'_, str>> {
+    pub(crate) fn decode(self, bytes: &[u8]) -> Option<Cow<'_, str>> {
         match self {
             CharsetDecoder::Utf8 => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
             CharsetDecoder::CodePage(0x80, _) | CharsetDecoder::Unknown if bytes.is_ascii() => {
@@ -162,7 +162,7 @@ impl CharsetDecoder {
 
     /// Decodes text with replacement characters for invalid bytes, and says whether there were any. `None` if the
     /// character set is not known.
-    pub fn decode_with_replacement(self, bytes: &[u8]) -> Option<(String, bool)> {
+    pub(crate) fn decode_with_replacement(self, bytes: &[u8]) -> Option<(String, bool)> {
         let mut has_errors = false;
         let mut or_replacement = |letter: Option<char>| {
             has_errors |= letter.is_none();
@@ -212,7 +212,7 @@ impl CharsetDecoder {
 
     /// Whether valid text has the second code of a character that has two. cp932 has some 400 of them, and the server
     /// tells both apart in a key.
-    pub fn has_duplicate_code(self, bytes: &[u8]) -> bool {
+    pub(crate) fn has_duplicate_code(self, bytes: &[u8]) -> bool {
         let (encoding, pairs) = match self {
             CharsetDecoder::Table(encoding) => (encoding, &[][..]),
             CharsetDecoder::Amended(encoding, pairs) => (encoding, pairs),

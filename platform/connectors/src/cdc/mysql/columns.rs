@@ -71,14 +71,14 @@ const TYPES: &[(&str, Type, &str)] = &[
 ];
 
 /// Gathers the alterations of one statement.
-pub struct AlterationParser {
+pub(crate) struct AlterationParser {
     pub dialect: Dialect,
     pub alterations: Vec<Alteration>,
 }
 
 impl AlterationParser {
     /// A column or a key: an element of CREATE TABLE, or what follows ADD.
-    pub fn element(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
+    pub(crate) fn element(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
         let is_column = cursor.eat("COLUMN");
         if !is_column {
             if cursor.peek_any(
@@ -105,7 +105,12 @@ impl AlterationParser {
     }
 
     /// `NAME TYPE ATTRIBUTES [FIRST | AFTER NAME]`
-    pub fn column(&mut self, mut cursor: Cursor<'_>, old: Option<&str>, is_optional: bool) -> Option<()> {
+    pub(crate) fn column(
+        &mut self,
+        mut cursor: Cursor<'_>,
+        old: Option<&str>,
+        is_optional: bool,
+    ) -> Option<()> {
         let name = cursor.column_name()?.to_owned();
         let mut purpose = cursor.peek_any("SERIAL").then_some(KeyKind::Unique);
         let mut column = Column {
@@ -240,7 +245,7 @@ impl AlterationParser {
     }
 
     /// `[USING KIND] (COLUMNS) OPTIONS`
-    pub fn index(&mut self, name: &str, purpose: KeyKind, mut cursor: Cursor<'_>) -> Option<()> {
+    pub(crate) fn index(&mut self, name: &str, purpose: KeyKind, mut cursor: Cursor<'_>) -> Option<()> {
         let mut rest = cursor;
         rest.until("USING HASH");
         let is_hashed = self.dialect.is_mariadb && purpose == KeyKind::Unique && !rest.0.is_empty();
@@ -277,7 +282,7 @@ impl AlterationParser {
     }
 
     /// The options of a table.
-    pub fn options(&mut self, mut cursor: Cursor<'_>) {
+    pub(crate) fn options(&mut self, mut cursor: Cursor<'_>) {
         self.alterations.extend(charset(cursor).map(Alteration::Charset));
         while !cursor.until("SYSTEM VERSIONING|SEQUENCE").0.is_empty() || !cursor.0.is_empty() {
             if cursor.eat("SYSTEM VERSIONING") {
@@ -290,7 +295,7 @@ impl AlterationParser {
 }
 
 /// The character set that options name; empty for DEFAULT.
-pub fn charset(mut cursor: Cursor<'_>) -> Option<String> {
+pub(crate) fn charset(mut cursor: Cursor<'_>) -> Option<String> {
     let mut found = None;
     loop {
         let is_collation = cursor.eat("COLLATE");
@@ -341,7 +346,7 @@ fn attribute(cursor: &mut Cursor<'_>, column: &mut Column) -> Option<()> {
 }
 
 /// What follows DEFAULT; `None` for NULL.
-pub fn literal(cursor: &mut Cursor<'_>) -> Option<Literal> {
+pub(crate) fn literal(cursor: &mut Cursor<'_>) -> Option<Literal> {
     if cursor.eat("NULL") {
         return None;
     }

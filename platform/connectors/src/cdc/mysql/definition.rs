@@ -8,7 +8,7 @@ use super::charset::BINARY;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Type {
+pub(crate) enum Type {
     TinyInt,
     SmallInt,
     MediumInt,
@@ -40,16 +40,16 @@ pub enum Type {
 }
 
 impl Type {
-    pub fn is_string(self) -> bool {
+    pub(crate) fn is_string(self) -> bool {
         matches!(self, Type::Char | Type::VarChar | Type::Text)
     }
 
-    pub fn has_labels(self) -> bool {
+    pub(crate) fn has_labels(self) -> bool {
         matches!(self, Type::Enum | Type::Set)
     }
 
     /// The bytes of an integer.
-    pub fn width(self) -> Option<usize> {
+    pub(crate) fn width(self) -> Option<usize> {
         let integers = [
             (Type::TinyInt, 1),
             (Type::SmallInt, 2),
@@ -67,7 +67,7 @@ impl Type {
 /// A column's default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Literal {
+pub(crate) enum Literal {
     /// Also a number.
     Text(String),
     Bytes(Vec<u8>),
@@ -82,7 +82,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     pub kind: Type,
     /// The type's own name, where several share a `kind`: MEDIUMTEXT, POLYGON.
@@ -115,7 +115,7 @@ pub struct Column {
 
 impl Column {
     /// Whether the bytes of a row give the same field and value in both columns.
-    pub fn reads_like(&self, other: &Column) -> bool {
+    pub(crate) fn reads_like(&self, other: &Column) -> bool {
         self.name == other.name
             && self.kind == other.kind
             && self.unsigned == other.unsigned
@@ -123,14 +123,14 @@ impl Column {
             && self.labels == other.labels
     }
 
-    pub fn is_binary(&self) -> bool {
+    pub(crate) fn is_binary(&self) -> bool {
         self.kind.is_string() && self.charset == BINARY
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeyKind {
+pub(crate) enum KeyKind {
     Primary,
     Unique,
     /// MariaDB keeps a long unique key as a hash in a hidden column, which is in the log.
@@ -143,7 +143,7 @@ pub enum KeyKind {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub(crate) struct Key {
     pub name: String,
     pub purpose: KeyKind,
     /// Empty if it has an expression.
@@ -153,7 +153,7 @@ pub struct Key {
 /// A table; or a database, which has only a character set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TableDefinition {
+pub(crate) struct TableDefinition {
     pub columns: Vec<Column>,
     pub keys: Vec<Key>,
     /// The default for further columns; empty if it is not known.
@@ -171,14 +171,14 @@ pub struct TableDefinition {
 
 /// The position of an added or moved column: FIRST or AFTER.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ColumnPosition {
+pub(crate) enum ColumnPosition {
     First,
     After(String),
 }
 
 /// A part of ALTER TABLE. CREATE TABLE alters an empty table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Alteration {
+pub(crate) enum Alteration {
     /// Adds a column, or replaces the `old` one. If it `is_optional`, it has IF EXISTS or IF NOT EXISTS.
     Column {
         old: Option<String>,
@@ -218,7 +218,7 @@ pub enum Alteration {
 }
 
 /// Names of columns and keys are the same in any case.
-pub fn is_same(one: &str, other: &str) -> bool {
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other) || (!one.is_ascii() && one.to_lowercase() == other.to_lowercase())
 }
 
@@ -227,13 +227,13 @@ fn find(columns: &[Column], name: &str) -> Option<usize> {
 }
 
 impl TableDefinition {
-    pub fn find(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
         find(&self.columns, name)
     }
 
     /// Returns the columns of the key that best identifies rows, and whether it is the primary key. As in Debezium, it
     /// may be a unique key that allows NULL.
-    pub fn identity(&self) -> (Vec<usize>, bool) {
+    pub(crate) fn identity(&self) -> (Vec<usize>, bool) {
         let unique = self
             .keys
             .iter()
@@ -252,13 +252,13 @@ impl TableDefinition {
             .unwrap_or_default()
     }
 
-    pub fn count(&self, purpose: KeyKind) -> usize {
+    pub(crate) fn count(&self, purpose: KeyKind) -> usize {
         self.keys.iter().filter(|key| key.purpose == purpose).count()
     }
 
     /// The table after a statement; `None` if the statement does not fit it, or needs a character set that is not known.
     /// `inherited` is that of the database.
-    pub fn altered(&self, alterations: &[Alteration], inherited: &str) -> Option<TableDefinition> {
+    pub(crate) fn altered(&self, alterations: &[Alteration], inherited: &str) -> Option<TableDefinition> {
         let mut next = self.clone();
         let (mut converted, mut named) = (None, None);
         let resolved = |charset: &str| if charset.is_empty() { inherited } else { charset }.to_owned();
@@ -445,7 +445,7 @@ impl TableDefinition {
 }
 
 /// The key that a table is read by in chunks: the primary one, or a unique one without NULL.
-pub fn chunk_key(definition: &TableDefinition) -> Vec<&Column> {
+pub(crate) fn chunk_key(definition: &TableDefinition) -> Vec<&Column> {
     let (identity, _) = definition.identity();
     let required = |at: &usize| Some(&definition.columns[*at]).filter(|column| column.required);
     let key: Option<Vec<_>> = identity.iter().map(required).collect();

@@ -19,42 +19,42 @@ use zstd::stream::raw::{Decoder, Operation};
 use super::byte_reader::{BYTES_MAX, ByteReader, ParseResult, inflated, text};
 
 /// The kinds of events. Those from 160 on are MariaDB's.
-pub mod kind {
-    pub const QUERY: u8 = 2;
-    pub const ROTATE: u8 = 4;
-    pub const FORMAT: u8 = 15;
-    pub const XID: u8 = 16;
-    pub const LOAD: u8 = 18;
-    pub const TABLE_MAP: u8 = 19;
-    pub const INCIDENT: u8 = 26;
-    pub const HEARTBEAT: u8 = 27;
-    pub const ROWS_QUERY: u8 = 29;
-    pub const GTID: u8 = 33;
-    pub const ANONYMOUS: u8 = 34;
-    pub const PREVIOUS_GTIDS: u8 = 35;
-    pub const XA_PREPARE: u8 = 38;
-    pub const PARTIAL_UPDATE: u8 = 39;
-    pub const PAYLOAD: u8 = 40;
-    pub const TAGGED_GTID: u8 = 42;
-    pub const ANNOTATION: u8 = 160;
-    pub const MARIADB_GTID: u8 = 162;
-    pub const COMPRESSED_QUERY: u8 = 165;
+pub(crate) mod kind {
+    pub(crate) const QUERY: u8 = 2;
+    pub(crate) const ROTATE: u8 = 4;
+    pub(crate) const FORMAT: u8 = 15;
+    pub(crate) const XID: u8 = 16;
+    pub(crate) const LOAD: u8 = 18;
+    pub(crate) const TABLE_MAP: u8 = 19;
+    pub(crate) const INCIDENT: u8 = 26;
+    pub(crate) const HEARTBEAT: u8 = 27;
+    pub(crate) const ROWS_QUERY: u8 = 29;
+    pub(crate) const GTID: u8 = 33;
+    pub(crate) const ANONYMOUS: u8 = 34;
+    pub(crate) const PREVIOUS_GTIDS: u8 = 35;
+    pub(crate) const XA_PREPARE: u8 = 38;
+    pub(crate) const PARTIAL_UPDATE: u8 = 39;
+    pub(crate) const PAYLOAD: u8 = 40;
+    pub(crate) const TAGGED_GTID: u8 = 42;
+    pub(crate) const ANNOTATION: u8 = 160;
+    pub(crate) const MARIADB_GTID: u8 = 162;
+    pub(crate) const COMPRESSED_QUERY: u8 = 165;
 
-    pub fn is_statement(kind: u8) -> bool {
+    pub(crate) fn is_statement(kind: u8) -> bool {
         matches!(kind, QUERY | LOAD | COMPRESSED_QUERY)
     }
 
-    pub fn has_rows(kind: u8) -> bool {
+    pub(crate) fn has_rows(kind: u8) -> bool {
         matches!(kind, 23..=25 | 30..=32 | PARTIAL_UPDATE | 166..=171)
     }
 
     /// Variables and files for the statement that follows, and the notes of group replication.
-    pub fn is_context(kind: u8) -> bool {
+    pub(crate) fn is_context(kind: u8) -> bool {
         matches!(kind, 5 | 9 | 11 | 13 | 14 | 17 | 36 | 37)
     }
 
     /// Whether it is about the log itself: a server's stop, a checkpoint, MariaDB's list of GTIDs, the start of encryption.
-    pub fn is_maintenance(kind: u8) -> bool {
+    pub(crate) fn is_maintenance(kind: u8) -> bool {
         matches!(kind, 3 | ROTATE | FORMAT | HEARTBEAT | 28 | 161 | 163 | 164)
     }
 }
@@ -73,7 +73,7 @@ const TAIL_BYTES: usize = 64;
 
 /// A file and an offset in one server's binlog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BinlogCoordinates {
+pub(crate) struct BinlogCoordinates {
     pub file: Str,
     pub pos: u64,
 }
@@ -107,7 +107,7 @@ impl fmt::Display for BinlogCoordinates {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Event {
+pub(crate) struct Event {
     pub kind: u8,
     pub flags: u16,
     pub seconds: u32,
@@ -144,20 +144,20 @@ impl Event {
     }
 
     /// Whether the server says that a reader which does not know its kind may skip it.
-    pub fn is_ignorable(&self) -> bool {
+    pub(crate) fn is_ignorable(&self) -> bool {
         self.flags & 0x80 != 0
     }
 
     /// Whether it depends on its session, as a statement about a temporary table does. In a stored procedure, all
     /// statements after the first such one have this flag too.
-    pub fn is_of_session(&self) -> bool {
+    pub(crate) fn is_of_session(&self) -> bool {
         self.flags & 0x04 != 0
     }
 }
 
 /// The body of an event with a statement.
 #[derive(Default)]
-pub struct QueryEvent<'a> {
+pub(crate) struct QueryEvent<'a> {
     pub thread: u32,
     /// Whether the statement failed after it had changed something.
     pub has_failed: bool,
@@ -169,7 +169,7 @@ pub struct QueryEvent<'a> {
 }
 
 impl QueryEvent<'_> {
-    pub fn parse(event: &Event) -> ParseResult<QueryEvent<'_>> {
+    pub(crate) fn parse(event: &Event) -> ParseResult<QueryEvent<'_>> {
         let mut input = ByteReader(&event.body);
         let (thread, _seconds, database) = (input.uint_le(4)? as u32, input.take(4)?, input.byte()?);
         let (error, variables) = (input.uint_le(2)?, input.uint_le(2)?);
@@ -217,7 +217,7 @@ struct CompressedTransaction {
 
 /// Decodes the frames of a binlog dump into events. Events about the binlog itself only advance the position.
 #[derive(Default)]
-pub struct EventDecoder {
+pub(crate) struct EventDecoder {
     /// The coordinates after the last event.
     pub at: BinlogCoordinates,
     /// When the current file was created, in seconds since 1970; 0 until its first event has come.
@@ -233,7 +233,7 @@ pub struct EventDecoder {
 
 impl EventDecoder {
     /// Takes a frame, once [`EventDecoder::next`] has no more events. The first frame of an event begins with a zero.
-    pub fn push(&mut self, mut frame: Bytes, is_last: bool) -> ParseResult<()> {
+    pub(crate) fn push(&mut self, mut frame: Bytes, is_last: bool) -> ParseResult<()> {
         if self.payload.is_none() && self.joined.is_empty() {
             frame
                 .try_get_u8()
@@ -358,7 +358,7 @@ impl EventDecoder {
     }
 
     /// The next event; `None` if it needs another frame.
-    pub fn next(&mut self) -> ParseResult<Option<Event>> {
+    pub(crate) fn next(&mut self) -> ParseResult<Option<Event>> {
         let (Some(payload), Some(decoder)) = (&mut self.payload, &mut self.decoder) else {
             return Ok(self.ready.take());
         };

@@ -21,7 +21,7 @@ const SAVEPOINTS_MAX: usize = 100_000;
 /// Whether a group's changes are committed, prepared or rolled back. XA transactions are named as in the log:
 /// `X'61',X'',1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum GroupOutcome {
+pub(crate) enum GroupOutcome {
     #[default]
     Commit,
     /// XA PREPARE: a later group commits or rolls back the changes.
@@ -33,7 +33,7 @@ pub enum GroupOutcome {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct EventGroup {
+pub(crate) struct EventGroup {
     pub start: BinlogCoordinates,
     pub end: BinlogCoordinates,
     pub gtid: Option<Gtid>,
@@ -61,14 +61,14 @@ pub struct EventGroup {
 
 impl EventGroup {
     /// Its name in Debezium's records about transactions.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         match &self.gtid {
             Some(gtid) => gtid.to_string(),
             None => format!("file={},pos={}", self.start.file, self.begin.1),
         }
     }
 
-    pub fn is_rolled_back(&self, index: u64) -> bool {
+    pub(crate) fn is_rolled_back(&self, index: u64) -> bool {
         let after = self.rolled_back.partition_point(|range| range.end <= index);
         self.rolled_back
             .get(after)
@@ -76,7 +76,7 @@ impl EventGroup {
     }
 
     /// Drops the events from memory.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         for event in self.events.take().unwrap_or_default() {
             self.hold(event);
         }
@@ -111,7 +111,7 @@ impl EventGroup {
 }
 
 /// A statement that only begins or ends a transaction, or a part of it.
-pub enum TransactionBoundary<'a> {
+pub(crate) enum TransactionBoundary<'a> {
     Begin,
     Commit,
     RollBack,
@@ -124,7 +124,7 @@ pub enum TransactionBoundary<'a> {
 
 impl TransactionBoundary<'_> {
     /// The server writes these statements itself, always in the same way.
-    pub fn parse(sql: &[u8]) -> Option<TransactionBoundary<'_>> {
+    pub(crate) fn parse(sql: &[u8]) -> Option<TransactionBoundary<'_>> {
         let after = |start: &str| sql.strip_prefix(start.as_bytes());
         match sql {
             b"BEGIN" => Some(TransactionBoundary::Begin),
@@ -141,7 +141,7 @@ impl TransactionBoundary<'_> {
 }
 
 #[derive(Default)]
-pub struct EventGrouper {
+pub(crate) struct EventGrouper {
     open: Option<EventGroup>,
     /// Whether the open group goes on after a statement.
     is_transaction: bool,
@@ -149,12 +149,16 @@ pub struct EventGrouper {
 }
 
 impl EventGrouper {
-    pub fn is_between(&self) -> bool {
+    pub(crate) fn is_between(&self) -> bool {
         self.open.is_none()
     }
 
     /// Adds an event, given the coordinates after it. Returns the group that it completes.
-    pub fn push(&mut self, event: Event, behind: &BinlogCoordinates) -> ParseResult<Option<EventGroup>> {
+    pub(crate) fn push(
+        &mut self,
+        event: Event,
+        behind: &BinlogCoordinates,
+    ) -> ParseResult<Option<EventGroup>> {
         let is_first = matches!(
             event.kind,
             kind::GTID | kind::ANONYMOUS | kind::TAGGED_GTID | kind::MARIADB_GTID

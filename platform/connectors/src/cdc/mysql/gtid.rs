@@ -9,13 +9,13 @@ use super::byte_reader::{ByteReader, ParseResult, text};
 type Source = ([u8; 16], String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Gtid {
+pub(crate) enum Gtid {
     MySql { source: Source, number: u64 },
     MariaDb { domain: u32, server: u32, sequence: u64 },
 }
 
 /// The 16 bytes of a UUID as text.
-pub fn uuid(bytes: &[u8; 16]) -> String {
+pub(crate) fn uuid(bytes: &[u8; 16]) -> String {
     let mut text = hex::encode(bytes);
     for at in [20, 16, 12, 8] {
         text.insert(at, '-');
@@ -45,7 +45,7 @@ impl fmt::Display for Gtid {
 
 /// The transactions up to a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GtidSet {
+pub(crate) struct GtidSet {
     /// MySQL: the first and last number of each range, in order and with gaps between them.
     ranges: BTreeMap<Source, Vec<(u64, u64)>>,
     /// MariaDB: server and sequence of the last transaction in each domain.
@@ -53,7 +53,7 @@ pub struct GtidSet {
 }
 
 impl GtidSet {
-    pub fn parse(text: &str) -> Option<GtidSet> {
+    pub(crate) fn parse(text: &str) -> Option<GtidSet> {
         let mut set = GtidSet::default();
         for member in text.split(',').map(str::trim).filter(|member| !member.is_empty()) {
             let Some((id, parts)) = member.split_once(':') else {
@@ -83,7 +83,7 @@ impl GtidSet {
         Some(set)
     }
 
-    pub fn add(&mut self, gtid: &Gtid) {
+    pub(crate) fn add(&mut self, gtid: &Gtid) {
         match gtid {
             Gtid::MySql { source, number } => self.include(source, *number, *number),
             Gtid::MariaDb {
@@ -107,7 +107,7 @@ impl GtidSet {
     }
 
     /// Whether it has all transactions of `other`. In MariaDB, only the server can tell whether they are the same ones.
-    pub fn contains(&self, other: &GtidSet) -> bool {
+    pub(crate) fn contains(&self, other: &GtidSet) -> bool {
         let has_ranges = other.ranges.iter().all(|(source, ranges)| {
             let own = self.ranges.get(source).map_or(&[][..], Vec::as_slice);
             let has = |range: &(u64, u64)| own.iter().any(|own| own.0 <= range.0 && range.1 <= own.1);
@@ -124,7 +124,7 @@ impl GtidSet {
     /// sources 8, or with tags: 1 · sources 6 · 1
     /// each: UUID 16 · with tags: twice its length 1, tag · ranges 8 · each: first 8 · the number after the last 8
     /// ```
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let has_tags = self.ranges.keys().any(|(_, tag)| !tag.is_empty());
         let count = self.ranges.len() as u64;
         let count = if has_tags { 1 << 56 | count << 8 | 1 } else { count };
@@ -144,7 +144,7 @@ impl GtidSet {
         bytes
     }
 
-    pub fn decode(bytes: &[u8]) -> ParseResult<GtidSet> {
+    pub(crate) fn decode(bytes: &[u8]) -> ParseResult<GtidSet> {
         let (mut input, mut set) = (ByteReader(bytes), GtidSet::default());
         let count = input.uint_le(8)?;
         let has_tags = count >> 56 == 1;

@@ -22,14 +22,14 @@ use crate::mysql::{bytes_literal, literal, quoted};
 
 /// Opens the views of chunks.
 #[derive(Default)]
-pub struct ChunkViews {
+pub(crate) struct ChunkViews {
     /// The table of the last view. Converters cache schemas by their address.
     table: Option<(TableDefinition, CapturedTable)>,
 }
 
 impl ChunkViews {
     /// Begins a transaction for a chunk; `None` if its view would break rule 1.
-    pub async fn open<'a>(
+    pub(crate) async fn open<'a>(
         &'a mut self,
         options: &'a MySqlOptions,
         server: &mut ServerSession,
@@ -111,7 +111,7 @@ async fn begin(
     }))
 }
 
-pub struct TableView<'a> {
+pub(crate) struct TableView<'a> {
     options: &'a MySqlOptions,
     table: &'a CapturedTable,
     key: Vec<&'a Column>,
@@ -122,7 +122,7 @@ pub struct TableView<'a> {
 }
 
 impl TableView<'_> {
-    pub fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         !self.key.is_empty()
     }
 }

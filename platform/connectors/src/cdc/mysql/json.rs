@@ -16,7 +16,7 @@ use super::numbers::{decimal, decimal_bytes};
 const DEPTH_MAX: usize = 128;
 
 #[derive(Debug, PartialEq)]
-pub enum JsonDocument {
+pub(crate) enum JsonDocument {
     /// Keys are in the server's order: by length, and then by bytes.
     Object(Vec<(String, JsonDocument)>),
     Array(Vec<JsonDocument>),
@@ -173,7 +173,7 @@ const INSERT: u8 = 1;
 const REMOVE: u8 = 2;
 
 impl JsonDocument {
-    pub fn parse(bytes: &[u8]) -> ParseResult<JsonDocument> {
+    pub(crate) fn parse(bytes: &[u8]) -> ParseResult<JsonDocument> {
         match bytes.split_first() {
             // Outside strict mode, a NOT NULL column stores an empty value instead of NULL.
             None => Ok(JsonDocument::Scalar("null".to_owned())),
@@ -182,7 +182,7 @@ impl JsonDocument {
     }
 
     /// Applies differences. Each is `operation 1 · path · value, unless it removes`.
-    pub fn apply(&mut self, differences: &[u8]) -> ParseResult<()> {
+    pub(crate) fn apply(&mut self, differences: &[u8]) -> ParseResult<()> {
         let mut input = ByteReader(differences);
         while let Ok(operation) = input.byte() {
             let path = &text(input.sized()?);
@@ -233,7 +233,7 @@ impl JsonDocument {
     }
 
     /// As Debezium writes it, without spaces.
-    pub fn write(&self, out: &mut String) {
+    pub(crate) fn write(&self, out: &mut String) {
         match self {
             JsonDocument::Scalar(text) => out.push_str(text),
             JsonDocument::Array(items) => {

@@ -8,13 +8,13 @@ use crate::jdbc::TableId;
 use crate::mysql::{Connection, MySqlError, quoted};
 
 /// Whether a question mark in a column's labels may stand for another character.
-pub fn is_doubtful(column: &Column) -> bool {
+pub(crate) fn is_doubtful(column: &Column) -> bool {
     width(&column.charset) == 4 && column.labels.iter().any(|label| label.contains('?'))
 }
 
 /// Corrects the labels in a definition that the server has shown. Returns false if the server cannot tell them, as MySQL
 /// 5.7 cannot.
-pub async fn correct(
+pub(crate) async fn correct(
     connection: &mut Connection,
     table: &TableId,
     definition: &mut TableDefinition,

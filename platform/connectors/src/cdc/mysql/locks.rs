@@ -41,13 +41,13 @@ const HOLD_MAX_S: u64 = 10;
 
 /// Which writes MySQL stops while a view is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockScope {
+pub(crate) enum LockScope {
     Server,
     Tables,
 }
 
 /// The result of an attempt to stop writes.
-pub enum LockOutcome {
+pub(crate) enum LockOutcome {
     /// The connection that holds the lock; `None` if there is no table to lock.
     Granted(Option<Box<Connection>>),
     /// [`SnapshotLocks::warning`] has the reason.
@@ -64,7 +64,7 @@ enum RunningStatements {
 
 /// The attempts of one snapshot to get its lock.
 #[derive(Default)]
-pub struct SnapshotLocks {
+pub(crate) struct SnapshotLocks {
     waiting_since: Option<Instant>,
     paused_until: Option<Instant>,
     /// The scopes that the user has no right to.
@@ -76,7 +76,7 @@ pub struct SnapshotLocks {
 impl SnapshotLocks {
     /// Stops writes in the first of the `scopes` that can be had. The server is locked in place of tables only if the user
     /// has no right to lock those.
-    pub async fn acquire(
+    pub(crate) async fn acquire(
         &mut self,
         address: &Address,
         tables: &[TableId],
@@ -145,7 +145,7 @@ impl SnapshotLocks {
     }
 
     /// What the snapshot waits for, if it does.
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let remedy = match self.denied.contains(&LockScope::Tables) {
             true => {
                 ". If you grant the user LOCK TABLES and restart the task, it waits only for the captured tables"

@@ -7,7 +7,7 @@ use crate::jdbc::TableId;
 
 /// A table's current definition on the server.
 #[derive(Default)]
-pub struct DefinitionLookup {
+pub(crate) struct DefinitionLookup {
     pub definition: Option<TableDefinition>,
     /// Whether no statement ahead in the log has changed it.
     pub is_proven: bool,
@@ -17,7 +17,7 @@ pub struct DefinitionLookup {
 
 /// A row of `information_schema.TABLES`.
 #[derive(Default)]
-pub struct TableStatus {
+pub(crate) struct TableStatus {
     /// False also for a table that the user may not see.
     pub exists: bool,
     pub is_view: bool,
@@ -29,7 +29,7 @@ pub struct TableStatus {
 
 /// The results of the queries for one event.
 #[derive(Default)]
-pub struct ServerLookups {
+pub(crate) struct ServerLookups {
     pub definitions: BTreeMap<TableId, DefinitionLookup>,
     pub statuses: BTreeMap<TableId, TableStatus>,
 }

@@ -11,7 +11,7 @@
 //! in what the log does not tell, and `rewrite` finds the values that a migration changes.
 
 #[cfg(any(test, feature = "fuzzing"))]
-pub mod any_bytes;
+pub(crate) mod any_bytes;
 mod binlog_client;
 mod byte_reader;
 mod catalog;
@@ -76,11 +76,11 @@ use crate::mysql::Connection;
 /// The pause between two checks whether the snapshot's lock can be had.
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub type MySqlSource = BinlogSource<false>;
-pub type MariaDbSource = BinlogSource<true>;
+pub(crate) type MySqlSource = BinlogSource<false>;
+pub(crate) type MariaDbSource = BinlogSource<true>;
 
 /// A task. Either class reads either server; they differ in the names that their records have.
-pub struct BinlogSource<const IS_MARIADB: bool>(Box<BinlogTask>);
+pub(crate) struct BinlogSource<const IS_MARIADB: bool>(Box<BinlogTask>);
 
 struct BinlogTask {
     options: MySqlOptions,

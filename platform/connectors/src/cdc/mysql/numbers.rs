@@ -6,18 +6,18 @@ use klamm_formats::time::days;
 
 use super::byte_reader::{ByteReader, ParseResult};
 
-pub const DAY_US: i64 = 86_400_000_000;
+pub(crate) const DAY_US: i64 = 86_400_000_000;
 
 /// A decimal has nine digits in four bytes, and those that are left over in this many.
 const LEFT_OVER_BYTES: [usize; 9] = [0, 1, 1, 2, 2, 3, 3, 4, 4];
 
-pub fn decimal_bytes(digits: u8, scale: u8) -> usize {
+pub(crate) fn decimal_bytes(digits: u8, scale: u8) -> usize {
     let bytes = |digits: u8| usize::from(digits / 9) * 4 + LEFT_OVER_BYTES[usize::from(digits % 9)];
     bytes(digits.saturating_sub(scale)) + bytes(scale)
 }
 
 /// The first bit is set unless the number is negative. A negative one has all other bits inverted.
-pub fn decimal(bytes: &[u8], digits: u8, scale: u8) -> ParseResult<String> {
+pub(crate) fn decimal(bytes: &[u8], digits: u8, scale: u8) -> ParseResult<String> {
     let is_negative = ByteReader(bytes).byte()? < 0x80;
     let mut plain: Vec<u8> = bytes
         .iter()
@@ -50,7 +50,7 @@ pub fn decimal(bytes: &[u8], digits: u8, scale: u8) -> ParseResult<String> {
 
 /// A date, with its time if it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DateTime {
+pub(crate) enum DateTime {
     /// Microseconds since 1970.
     Valid(i64),
     Zero(ZeroDate),
@@ -58,7 +58,7 @@ pub enum DateTime {
 
 /// A date whose month or day is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ZeroDate {
+pub(crate) struct ZeroDate {
     year: u16,
     month: u8,
     day: u8,
@@ -76,7 +76,7 @@ impl fmt::Display for ZeroDate {
 }
 
 /// `12:34:56.000001`, for a time that is not negative.
-pub fn time_text(us: i64) -> String {
+pub(crate) fn time_text(us: i64) -> String {
     let (seconds, fraction) = (us / 1_000_000, us % 1_000_000);
     format!(
         "{:02}:{:02}:{:02}.{fraction:06}",
@@ -105,7 +105,7 @@ fn clock_us(hours: u64, minutes: u64, seconds: u64) -> i64 {
 }
 
 /// Two digits of a second take a byte.
-pub fn fraction_bytes(digits: u8) -> usize {
+pub(crate) fn fraction_bytes(digits: u8) -> usize {
     usize::from(digits.div_ceil(2))
 }
 
@@ -114,14 +114,14 @@ fn fraction_us(number: u64, bytes: usize) -> i64 {
 }
 
 /// `year 15 bits · month 4 · day 5`, lowest byte first.
-pub fn date(mut input: ByteReader<'_>) -> ParseResult<DateTime> {
+pub(crate) fn date(mut input: ByteReader<'_>) -> ParseResult<DateTime> {
     let number = input.uint_le(3)?;
     of_parts(number >> 9, number >> 5 & 15, number & 31, 0)
 }
 
 /// `hours 12 bits · minutes 6 · seconds 6 · fraction`, as one signed number plus half of its range. The old format is
 /// the decimal number HHMMSS.
-pub fn time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<i64> {
+pub(crate) fn time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<i64> {
     let Some(bytes) = digits.map(fraction_bytes) else {
         let number = (input.uint_le(3)? as i64) << 40 >> 40;
         let all = number.unsigned_abs();
@@ -137,7 +137,7 @@ pub fn time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<i64> {
 
 /// `sign 1 bit · year * 13 + month 17 · day 5 · hours 5 · minutes 6 · seconds 6`, and the fraction. The old format is the
 /// decimal number YYYYMMDDHHMMSS.
-pub fn date_time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<DateTime> {
+pub(crate) fn date_time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<DateTime> {
     let Some(bytes) = digits.map(fraction_bytes) else {
         let number = input.uint_le(8)?;
         let pair = |binlog: u32| number / 100_u64.pow(binlog) % 100;
@@ -155,7 +155,7 @@ pub fn date_time(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<D
 }
 
 /// Seconds since 1970, and the fraction. Zero stands for the date of zeros.
-pub fn timestamp(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<DateTime> {
+pub(crate) fn timestamp(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<DateTime> {
     let us = match digits.map(fraction_bytes) {
         None => clock_us(0, 0, input.uint_le(4)?),
         Some(bytes) => clock_us(0, 0, input.uint_be(4)?) + fraction_us(input.uint_be(bytes)?, bytes),
@@ -167,7 +167,7 @@ pub fn timestamp(mut input: ByteReader<'_>, digits: Option<u8>) -> ParseResult<D
 }
 
 /// `-838:59:59.5`; the seconds may be missing.
-pub fn time_of_text(text: &str) -> Option<i64> {
+pub(crate) fn time_of_text(text: &str) -> Option<i64> {
     let (sign, text) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
     let (text, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = text
@@ -180,7 +180,7 @@ pub fn time_of_text(text: &str) -> Option<i64> {
 }
 
 /// `2024-02-29`, which a time may follow.
-pub fn date_time_of_text(text: &str) -> ParseResult<DateTime> {
+pub(crate) fn date_time_of_text(text: &str) -> ParseResult<DateTime> {
     let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "0:0"));
     let mut parts = date
         .split('-')

@@ -20,10 +20,10 @@ use crate::jdbc::TableId;
 use crate::mysql::Address;
 
 /// The server's own databases.
-pub const BUILT_IN: [&str; 4] = ["mysql", "sys", "information_schema", "performance_schema"];
+pub(crate) const BUILT_IN: [&str; 4] = ["mysql", "sys", "information_schema", "performance_schema"];
 
 /// The tables that gh-ost or pt-online-schema-change may have named this one after: `t` for `_t_gho`, if `endings` has `_gho`.
-pub fn originals<'a>(copy: &'a TableId, endings: &[&str]) -> impl Iterator<Item = TableId> + use<'a> {
+pub(crate) fn originals<'a>(copy: &'a TableId, endings: &[&str]) -> impl Iterator<Item = TableId> + use<'a> {
     let name = endings.iter().find_map(|outcome| copy.name.strip_suffix(outcome));
     std::iter::successors(name, |name| name.strip_prefix('_'))
         .skip(1)
@@ -34,7 +34,7 @@ pub fn originals<'a>(copy: &'a TableId, endings: &[&str]) -> impl Iterator<Item 
 }
 
 /// An entry of an include list.
-pub struct ListedPattern {
+pub(crate) struct ListedPattern {
     pub text: String,
     pub regex: Regex,
 }
@@ -50,7 +50,7 @@ fn writes_schemas(connector: &RawConfig, worker: &RawConfig, role: &str) -> bool
     !(class.ends_with("StringConverter") || (is_json && is_plain))
 }
 
-pub struct MySqlOptions {
+pub(crate) struct MySqlOptions {
     pub common: CommonOptions,
     pub address: Address,
     /// `mysql` or `mariadb`, by the connector's class.
@@ -88,7 +88,7 @@ impl AsRef<CommonOptions> for MySqlOptions {
 }
 
 impl MySqlOptions {
-    pub fn from_config(
+    pub(crate) fn from_config(
         raw_config: &RawConfig,
         connector: &'static str,
     ) -> Result<MySqlOptions, ConnectError> {
@@ -168,13 +168,13 @@ impl MySqlOptions {
     }
 
     /// Finds out from the converters' settings whether records have schemas.
-    pub fn read_converters(&mut self, connector: &RawConfig, worker: &RawConfig) {
+    pub(crate) fn read_converters(&mut self, connector: &RawConfig, worker: &RawConfig) {
         self.has_key_schemas = writes_schemas(connector, worker, "key.converter");
         self.has_value_schemas = writes_schemas(connector, worker, "value.converter");
     }
 
     /// Whether a table is captured; without a table's name, whether those of a database may be.
-    pub fn captures(&self, name: &TableId) -> bool {
+    pub(crate) fn captures(&self, name: &TableId) -> bool {
         let wanted = &self.common.filters;
         !BUILT_IN.contains(&name.schema.as_str())
             && match name.name.is_empty() {
@@ -185,7 +185,7 @@ impl MySqlOptions {
 
     /// Whether the filters and masks expose more of a row under the name `to` than under the name `from`. A
     /// `column.include.list` that has no column of `from` does not count for it.
-    pub fn reveals(&self, from: &TableId, to: &TableId, definition: &TableDefinition) -> bool {
+    pub(crate) fn reveals(&self, from: &TableId, to: &TableId, definition: &TableDefinition) -> bool {
         let (common, columns) = (&self.common, &definition.columns);
         let is_listed = |column: &Column| common.filters.column(&from.schema, &from.name, &column.name);
         let is_revealed =
@@ -194,7 +194,7 @@ impl MySqlOptions {
     }
 
     /// Whether a converter makes a column a boolean.
-    pub fn is_boolean(&self, table: &TableId, column: &Column) -> bool {
+    pub(crate) fn is_boolean(&self, table: &TableId, column: &Column) -> bool {
         let converts = |(selector, checks_length): &(Vec<Regex>, bool)| {
             let name = format!("{}.{}", table.plain(), column.name);
             (!checks_length || column.length == Some(1))

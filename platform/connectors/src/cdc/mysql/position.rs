@@ -21,12 +21,12 @@ const TEMPORARY_TABLE_SESSIONS_MAX: usize = 100;
 
 /// How many rows of each table were read. Statements are counted under the empty name. Another server splits the rows
 /// of a transaction into other events, so events are not counted.
-pub type RowCounts = BTreeMap<String, u64>;
+pub(crate) type RowCounts = BTreeMap<String, u64>;
 
 /// The fields that Klamm adds to Debezium's offsets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OffsetExtras {
+pub(crate) struct OffsetExtras {
     /// The server whose files the coordinates are in, and when it created the current one.
     pub server: String,
     pub created: u32,
@@ -61,7 +61,7 @@ impl OffsetExtras {
     /// Notes that a session logs the statements about its temporary tables.
     ///
     /// The session becomes the newest in the list, and the oldest ones beyond the limit are forgotten.
-    pub fn add_temporary_table_session(&mut self, thread: u32) {
+    pub(crate) fn add_temporary_table_session(&mut self, thread: u32) {
         let sessions = &mut self.temporary_table_sessions;
         sessions.retain(|other| *other != thread);
         sessions.push(thread);
@@ -69,7 +69,7 @@ impl OffsetExtras {
     }
 
     /// Notes that a table is no longer followed, while its rows stay in its topic.
-    pub fn add_gone(&mut self, table: &TableId) {
+    pub(crate) fn add_gone(&mut self, table: &TableId) {
         self.take_gone(table);
         self.gone.push(digest(&table.quoted()));
         self.gone.drain(..self.gone.len().saturating_sub(GONE_MAX));
@@ -77,23 +77,23 @@ impl OffsetExtras {
     }
 
     /// Whether the topic of a table has the rows of an earlier one of its name.
-    pub fn is_gone(&self, table: &TableId) -> bool {
+    pub(crate) fn is_gone(&self, table: &TableId) -> bool {
         self.gone.contains(&digest(&table.quoted()))
     }
 
     /// Notes that a table of this name is followed again. Returns whether its topic has rows from before.
-    pub fn take_gone(&mut self, table: &TableId) -> bool {
+    pub(crate) fn take_gone(&mut self, table: &TableId) -> bool {
         let (name, count) = (digest(&table.quoted()), self.gone.len());
         self.gone.retain(|other| *other != name);
         self.gone.len() < count
     }
 }
 
-pub fn to_stored(at: &BinlogCoordinates) -> Option<(String, u64)> {
+pub(crate) fn to_stored(at: &BinlogCoordinates) -> Option<(String, u64)> {
     Some((at.file.to_string(), at.pos))
 }
 
-pub fn is_before(at: &BinlogCoordinates, until: Option<&(String, u64)>) -> bool {
+pub(crate) fn is_before(at: &BinlogCoordinates, until: Option<&(String, u64)>) -> bool {
     until.is_some_and(|(file, pos)| {
         *at < BinlogCoordinates {
             file: file.as_str().into(),
@@ -104,7 +104,7 @@ pub fn is_before(at: &BinlogCoordinates, until: Option<&(String, u64)>) -> bool 
 
 /// A binlog position between two groups of events.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct BinlogPosition {
+pub(crate) struct BinlogPosition {
     pub at: BinlogCoordinates,
     /// The GTIDs of all earlier transactions; `None` on a server without GTIDs. They take precedence over the
     /// coordinates, since every server knows them.
@@ -112,7 +112,7 @@ pub struct BinlogPosition {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SourceOffset {
+pub(crate) struct SourceOffset {
     /// The binlog position after the last complete group.
     pub binlog: BinlogPosition,
     /// From a Debezium offset, which points at the BEGIN of a transaction: the number of events that were read, and of
@@ -140,7 +140,7 @@ fn seal(offset: &Json, definitions: u32) -> u32 {
 
 impl SourceOffset {
     /// Parses an offset. Also returns whether the stored definitions, which have this digest, belong to it.
-    pub fn from_json(offset: &Json, definitions: u32) -> Result<(SourceOffset, bool), String> {
+    pub(crate) fn from_json(offset: &Json, definitions: u32) -> Result<(SourceOffset, bool), String> {
         let number = |name: &str| {
             offset[name]
                 .as_u64()
@@ -187,7 +187,7 @@ impl SourceOffset {
         Ok((position, is_sealed))
     }
 
-    pub fn to_json(&self, definitions: u32) -> Json {
+    pub(crate) fn to_json(&self, definitions: u32) -> Json {
         let BinlogPosition { at, gtids } = &self.binlog;
         let mut offset = json!({"file": at.file.as_str(), "pos": at.pos, "ts_sec": self.seconds});
         if let Some(gtids) = gtids {

@@ -17,13 +17,13 @@ const PREPARED_MAX: usize = 10_000;
 const HELD_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Default)]
-pub struct PreparedTransactions {
+pub(crate) struct PreparedTransactions {
     groups: BTreeMap<String, EventGroup>,
     held_bytes: usize,
 }
 
 impl PreparedTransactions {
-    pub fn keep(&mut self, name: String, mut group: EventGroup) {
+    pub(crate) fn keep(&mut self, name: String, mut group: EventGroup) {
         self.take(&name);
         if self.held_bytes + group.held_bytes > HELD_BYTES_MAX {
             group.release();
@@ -39,7 +39,7 @@ impl PreparedTransactions {
         self.groups.insert(name, group);
     }
 
-    pub fn take(&mut self, name: &str) -> Option<EventGroup> {
+    pub(crate) fn take(&mut self, name: &str) -> Option<EventGroup> {
         self.groups
             .remove(name)
             .inspect(|group| self.held_bytes -= group.held_bytes)
@@ -47,7 +47,7 @@ impl PreparedTransactions {
 
     /// Finds the XA PREPARE group of a transaction that is committed at `before`; `None` if the binlog no longer has
     /// it.
-    pub async fn find(
+    pub(crate) async fn find(
         &mut self,
         server: &mut ServerSession,
         name: &str,

@@ -18,7 +18,7 @@ struct DdlStep {
 
 /// Where the renames of a table lead.
 #[derive(Debug, PartialEq)]
-pub struct RenamedTable {
+pub(crate) struct RenamedTable {
     pub name: TableId,
     /// Tells a table that has kept a name from one that has returned to it.
     rename_count: usize,
@@ -26,7 +26,7 @@ pub struct RenamedTable {
 
 /// The DDL statements of a part of the binlog, in order.
 #[derive(Default)]
-pub struct RenameHistory {
+pub(crate) struct RenameHistory {
     steps: Vec<DdlStep>,
     /// The position of the last step that is forgotten.
     forgotten: Option<BinlogCoordinates>,
@@ -35,7 +35,7 @@ pub struct RenameHistory {
 impl RenameHistory {
     /// Records the renames of a statement that does nothing else. Any other statement ends the trail of each
     /// table that it redefines.
-    pub fn add(&mut self, at: &BinlogCoordinates, statement: &Statement) {
+    pub(crate) fn add(&mut self, at: &BinlogCoordinates, statement: &Statement) {
         let step = |table: &TableId, new_name: Option<&TableId>| DdlStep {
             at: at.clone(),
             table: table.clone(),
@@ -68,7 +68,7 @@ impl RenameHistory {
     /// Follows the table that has this name at `from`. `None` if a later statement may have changed its definition.
     ///
     /// Also `None` if steps since `from` are forgotten.
-    pub fn follow(&self, table: &TableId, from: &BinlogCoordinates) -> Option<RenamedTable> {
+    pub(crate) fn follow(&self, table: &TableId, from: &BinlogCoordinates) -> Option<RenamedTable> {
         if self.forgotten.as_ref().is_some_and(|forgotten| forgotten >= from) {
             return None;
         }

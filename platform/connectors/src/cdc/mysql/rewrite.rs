@@ -11,7 +11,7 @@ use crate::cdc::types::{DecimalMode, TimePrecisionMode, TypeMapping};
 const FORMER_COLUMNS_MAX: usize = 200;
 
 /// One table before and after a migration. `alterations` is empty if a copy has replaced the table.
-pub struct Migration<'a> {
+pub(crate) struct Migration<'a> {
     pub before: &'a TableDefinition,
     pub after: &'a TableDefinition,
     pub alterations: &'a [Alteration],
@@ -20,7 +20,7 @@ pub struct Migration<'a> {
 
 /// What the rows from before a migration have in a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OldValues {
+pub(crate) enum OldValues {
     /// What their records have under the column's name, or NULL if those lack the column.
     Kept,
     /// The column's default, where their records lack the column.
@@ -39,7 +39,7 @@ struct ColumnOrigin<'a> {
 
 impl Migration<'_> {
     /// What existing rows have in a column of `after`.
-    pub fn old_values(&self, at: usize) -> OldValues {
+    pub(crate) fn old_values(&self, at: usize) -> OldValues {
         let new = &self.after.columns[at];
         let origin = self.origin(&new.name);
         // Without `explicit_defaults_for_timestamp`, the server replaces NULL in such a column by the present time.
@@ -85,7 +85,7 @@ impl Migration<'_> {
     }
 
     /// `after`, with what the next migration has to know about this one. A snapshot makes up for all defaults.
-    pub fn remembered(&self, gets_snapshot: bool) -> TableDefinition {
+    pub(crate) fn remembered(&self, gets_snapshot: bool) -> TableDefinition {
         let mut definition = self.after.clone();
         for (at, column) in definition.columns.iter_mut().enumerate() {
             column.fills_old_rows = !gets_snapshot && self.old_values(at) == OldValues::Default;
@@ -117,7 +117,7 @@ impl Migration<'_> {
     }
 
     /// Whether the same value of a column looks different in records from now on, so that it is another key.
-    pub fn changes_form(&self, at: usize, mapping: TypeMapping) -> bool {
+    pub(crate) fn changes_form(&self, at: usize, mapping: TypeMapping) -> bool {
         let new = &self.after.columns[at];
         self.origin(&new.name).old.is_some_and(|old| {
             changes_kind(old, new)
@@ -168,7 +168,7 @@ impl Migration<'_> {
 }
 
 /// Whether a migration is known to keep the rows of a table whose columns are not known.
-pub fn keeps_rows_of_any_table(alterations: &[Alteration]) -> bool {
+pub(crate) fn keeps_rows_of_any_table(alterations: &[Alteration]) -> bool {
     alterations.iter().all(|alteration| match alteration {
         Alteration::Column {
             old: None,

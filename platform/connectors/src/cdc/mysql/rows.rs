@@ -22,11 +22,11 @@ use super::table_map::{LoggedColumn, StorageType};
 use crate::mysql::quoted;
 
 /// In the result of a query, this byte precedes text in its column's own character set. No text in UTF-8 has it.
-pub const UNCONVERTED: u8 = 0xff;
+pub(crate) const UNCONVERTED: u8 = 0xff;
 
 /// A column's value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cell {
+pub(crate) enum Cell {
     /// Null, an integer, a float, text or bytes. Bits are bytes, highest first, and a time is microseconds.
     Plain(Value),
     /// An integer above the highest one with a sign.
@@ -45,14 +45,14 @@ pub enum Cell {
 
 /// How the text of a column is decoded.
 #[derive(Clone, Copy, Debug)]
-pub struct TextDecoder {
+pub(crate) struct TextDecoder {
     charset: CharsetDecoder,
     /// Whether different bytes have to become different cells.
     is_key: bool,
 }
 
 impl TextDecoder {
-    pub fn new(column: &Column, is_key: bool) -> TextDecoder {
+    pub(crate) fn new(column: &Column, is_key: bool) -> TextDecoder {
         TextDecoder {
             charset: CharsetDecoder::for_charset(&column.charset),
             is_key,
@@ -62,7 +62,7 @@ impl TextDecoder {
 
 /// A value in an event, not yet decoded.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum RawValue<'a> {
+pub(crate) enum RawValue<'a> {
     /// `binlog_row_image` has left it out.
     Absent,
     Null,
@@ -72,19 +72,19 @@ pub enum RawValue<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     Insert,
     Update,
     Delete,
 }
 
 /// The id under which a table map describes the table of an event.
-pub fn table_id(event: &Event) -> ParseResult<u64> {
+pub(crate) fn table_id(event: &Event) -> ParseResult<u64> {
     ByteReader(&event.body).uint_le(6)
 }
 
 /// An event with rows.
-pub struct RowsEvent {
+pub(crate) struct RowsEvent {
     pub operation: Operation,
     is_partial: bool,
     /// The columns in the first image of a row, and in the second one of an update.
@@ -93,7 +93,7 @@ pub struct RowsEvent {
 }
 
 impl RowsEvent {
-    pub fn parse(event: &Event, columns: usize) -> ParseResult<RowsEvent> {
+    pub(crate) fn parse(event: &Event, columns: usize) -> ParseResult<RowsEvent> {
         let operation = match event.kind {
             23 | 30 | 166 | 169 => Operation::Insert,
             25 | 32 | 168 | 171 => Operation::Delete,
@@ -127,7 +127,7 @@ impl RowsEvent {
     }
 
     /// Reads the next row from `input`, which is within `images`. Only an update fills the second image.
-    pub fn next<'a>(
+    pub(crate) fn next<'a>(
         &self,
         input: &mut ByteReader<'a>,
         columns: &[LoggedColumn],
@@ -227,10 +227,10 @@ fn unsigned(number: u64) -> Cell {
 }
 
 impl Cell {
-    pub const NULL: Cell = Cell::Plain(Value::Null);
+    pub(crate) const NULL: Cell = Cell::Plain(Value::Null);
 
     /// Decodes a value, whose bytes are within `images`.
-    pub fn of_log(
+    pub(crate) fn of_log(
         raw: RawValue<'_>,
         images: &Bytes,
         logged: &LoggedColumn,
@@ -350,7 +350,7 @@ impl Cell {
     }
 
     /// Reads a value of a query that has the column as [`selected`] or [`selected_key`] gives it.
-    pub fn of_query(bytes: Bytes, column: &Column, decoding: TextDecoder) -> ParseResult<Cell> {
+    pub(crate) fn of_query(bytes: Bytes, column: &Column, decoding: TextDecoder) -> ParseResult<Cell> {
         if column.is_binary()
             || matches!(
                 column.kind,
@@ -407,7 +407,7 @@ impl Cell {
 
 /// The expression that gives a column's value as the log has it. The server prints only six digits of a FLOAT, fills
 /// numbers with ZEROFILL, and turns invalid text into `?`.
-pub fn selected(column: &Column) -> String {
+pub(crate) fn selected(column: &Column) -> String {
     let name = quoted(&column.name);
     match column.kind {
         Type::Float | Type::Double => format!("{name} * 1e0"),
@@ -424,7 +424,7 @@ pub fn selected(column: &Column) -> String {
 }
 
 /// Like [`selected`], for a column of a key. Its text is decoded as that of the log is, so that a row has one key.
-pub fn selected_key(column: &Column) -> String {
+pub(crate) fn selected_key(column: &Column) -> String {
     match has_lossy_conversion(column) {
         true => unconverted_unless(&quoted(&column.name), "FALSE"),
         false => selected(column),
@@ -441,7 +441,7 @@ fn unconverted_unless(name: &str, condition: &str) -> String {
 }
 
 /// Whether the server may turn a column's text into `?` on its way to UTF-8, while Klamm can decode all of it.
-pub fn has_lossy_conversion(column: &Column) -> bool {
+pub(crate) fn has_lossy_conversion(column: &Column) -> bool {
     let decoder = CharsetDecoder::for_charset(&column.charset);
     column.kind.is_string()
         && column.charset != "latin1"

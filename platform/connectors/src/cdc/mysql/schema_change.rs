@@ -11,14 +11,14 @@ use crate::cdc::envelope::{plain, structure};
 use crate::jdbc::TableId;
 
 /// Builds schema change records.
-pub struct SchemaChanges {
+pub(crate) struct SchemaChanges {
     key: Arc<Schema>,
     value: Arc<Schema>,
 }
 
 impl SchemaChanges {
     /// Returns `None` unless `include.schema.changes` is set.
-    pub fn new(options: &MySqlOptions) -> Option<SchemaChanges> {
+    pub(crate) fn new(options: &MySqlOptions) -> Option<SchemaChanges> {
         use Kind::{Boolean, Int32, String as Text};
         let list = |items: Schema| Kind::Array(Arc::new(items));
         let named = |name: &str, fields: &[(&str, Kind, bool)]| {
@@ -77,7 +77,7 @@ impl SchemaChanges {
     }
 
     /// `what` is CREATE, ALTER or DROP. The table is left out if it is gone, or if its columns are not known.
-    pub fn record(
+    pub(crate) fn record(
         &self,
         options: &MySqlOptions,
         origin: &SourceInfo,

@@ -45,13 +45,13 @@ const LOCKED: [u16; 2] = [3572, 1205];
 const DENIED: u16 = 1142;
 
 /// Errors that say that a table is gone, or that it has other columns.
-pub const GONE: [u16; 3] = [1049, 1054, 1146];
+pub(crate) const GONE: [u16; 3] = [1049, 1054, 1146];
 
-pub fn table_name(table: &TableId) -> String {
+pub(crate) fn table_name(table: &TableId) -> String {
     format!("{}.{}", quoted(&table.schema), quoted(&table.name))
 }
 
-pub fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
+pub(crate) fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
     match flavor {
         Flavor::MySql => version >= (5, 7, 0),
         Flavor::MariaDb => version >= (10, 3, 0),
@@ -59,7 +59,7 @@ pub fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
 }
 
 /// Rejects a server that is too old.
-pub fn check_version(connection: &Connection, address: &Address) -> Result<(), ConnectError> {
+pub(crate) fn check_version(connection: &Connection, address: &Address) -> Result<(), ConnectError> {
     let server = connection.server();
     match is_supported(server.flavor, server.version) {
         true => Ok(()),
@@ -84,14 +84,14 @@ struct LookAhead {
 
 /// A query from `snapshot.select.statement.overrides`, which the shared snapshot sends through [`Session::query`].
 #[derive(Default)]
-pub struct SnapshotQuery {
+pub(crate) struct SnapshotQuery {
     /// The query that is sent in its place.
     pub replacement: Option<String>,
     /// The warnings about such queries that the status does not have yet.
     pub warnings: Vec<String>,
 }
 
-pub struct ServerSession {
+pub(crate) struct ServerSession {
     pub connection: Connection,
     pub address: Address,
     pub identity: String,
@@ -108,7 +108,7 @@ pub struct ServerSession {
 }
 
 impl ServerSession {
-    pub async fn open(address: &Address) -> Result<Box<ServerSession>, ConnectError> {
+    pub(crate) async fn open(address: &Address) -> Result<Box<ServerSession>, ConnectError> {
         let mut connection = Connection::open(address).await?;
         connection.run(SESSION).await?;
         let timeouts = TIMEOUTS.map(literal).join(",");
@@ -167,35 +167,39 @@ impl ServerSession {
         }))
     }
 
-    pub fn variable(&self, name: &str) -> &str {
+    pub(crate) fn variable(&self, name: &str) -> &str {
         self.variables.get(name).map_or("", String::as_str)
     }
 
     /// Begins a transaction that only reads, at an isolation level.
-    pub async fn begin_view(&mut self, level: &str) -> Result<(), MySqlError> {
+    pub(crate) async fn begin_view(&mut self, level: &str) -> Result<(), MySqlError> {
         let level = format!("SET TRANSACTION ISOLATION LEVEL {level}");
         self.connection.run(&level).await?;
         let begin = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
         self.connection.run(begin).await.map(drop)
     }
 
-    pub fn is_mariadb(&self) -> bool {
+    pub(crate) fn is_mariadb(&self) -> bool {
         self.sql_decoder.dialect.is_mariadb
     }
 
-    pub fn has_gtids(&self) -> bool {
+    pub(crate) fn has_gtids(&self) -> bool {
         self.is_mariadb() || self.variable("gtid_mode") == "ON"
     }
 
     /// Reads MySQL's `gtid_mode` again, which can change while the server runs.
-    pub async fn refresh_gtid_mode(&mut self) -> Result<(), ConnectError> {
+    pub(crate) async fn refresh_gtid_mode(&mut self) -> Result<(), ConnectError> {
         let mode = self.first("SELECT @@global.gtid_mode").await?.text(0);
         self.variables.insert("gtid_mode".to_owned(), mode);
         Ok(())
     }
 
     /// Refuses a server whose log lacks changes.
-    pub async fn check(&mut self, options: &MySqlOptions, tables: &[TableId]) -> Result<(), ConnectError> {
+    pub(crate) async fn check(
+        &mut self,
+        options: &MySqlOptions,
+        tables: &[TableId],
+    ) -> Result<(), ConnectError> {
         let binlog = self.address.location();
         for (name, good, remedy) in [
             ("log_bin", &["ON"][..], "start the server with --log-bin"),
@@ -255,7 +259,7 @@ impl ServerSession {
     }
 
     /// The end of the log. MySQL's GTIDs are those of the transactions that are visible, which may be fewer.
-    pub async fn end(&mut self) -> Result<BinlogPosition, ConnectError> {
+    pub(crate) async fn end(&mut self) -> Result<BinlogPosition, ConnectError> {
         let status = self.status().await?;
         let at = BinlogCoordinates {
             file: status.text(0).into(),
@@ -266,7 +270,7 @@ impl ServerSession {
     }
 
     /// MariaDB: the position of the current transaction's view.
-    pub async fn view_position(&mut self) -> Result<BinlogCoordinates, ConnectError> {
+    pub(crate) async fn view_position(&mut self) -> Result<BinlogCoordinates, ConnectError> {
         let rows = self
             .connection
             .rows("SHOW STATUS LIKE 'binlog_snapshot_%'")
@@ -284,7 +288,7 @@ impl ServerSession {
     }
 
     /// All transactions that it has applied.
-    pub async fn executed(&mut self) -> Result<GtidSet, ConnectError> {
+    pub(crate) async fn executed(&mut self) -> Result<GtidSet, ConnectError> {
         let both = "SELECT CONCAT(@@gtid_binlog_state, ',', @@gtid_slave_pos)";
         let row = self
             .first(if self.is_mariadb() {
@@ -297,7 +301,7 @@ impl ServerSession {
     }
 
     /// The beginning of each file, oldest first.
-    pub async fn files(&mut self) -> Result<Vec<BinlogCoordinates>, ConnectError> {
+    pub(crate) async fn files(&mut self) -> Result<Vec<BinlogCoordinates>, ConnectError> {
         let rows = self.connection.rows("SHOW BINARY LOGS").await?;
         Ok(rows
             .iter()
@@ -310,7 +314,7 @@ impl ServerSession {
 
     /// Whether the binlog has ever reached these coordinates. A missing file that is older than the last one was
     /// purged.
-    pub async fn has_reached(&mut self, at: &BinlogCoordinates) -> Result<bool, ConnectError> {
+    pub(crate) async fn has_reached(&mut self, at: &BinlogCoordinates) -> Result<bool, ConnectError> {
         let rows = self.connection.rows("SHOW BINARY LOGS").await?;
         let row = rows.iter().find(|row| row.text(0) == at.file.as_str());
         Ok(row.or(rows.last()).is_some_and(|row| {
@@ -328,13 +332,16 @@ impl ServerSession {
         }))
     }
 
-    pub async fn open_bounded(&mut self, at: &BinlogCoordinates) -> Result<Box<BinlogClient>, OpenDumpError> {
+    pub(crate) async fn open_bounded(
+        &mut self,
+        at: &BinlogCoordinates,
+    ) -> Result<Box<BinlogClient>, OpenDumpError> {
         BinlogClient::open_bounded(&self.address, &self.identity, at).await
     }
 
     /// Finds the GTID set at these coordinates. `None` if the server has no GTIDs, or no longer has the file, or if the
     /// file has transactions from before GTIDs were switched on.
-    pub async fn gtids_at(&mut self, at: &BinlogCoordinates) -> Result<Option<GtidSet>, ConnectError> {
+    pub(crate) async fn gtids_at(&mut self, at: &BinlogCoordinates) -> Result<Option<GtidSet>, ConnectError> {
         if self.is_mariadb() {
             let row = self
                 .first(&format!(
@@ -374,7 +381,7 @@ impl ServerSession {
     }
 
     /// All tables and databases that the user may see.
-    pub async fn visible_tables(&mut self) -> Result<Vec<TableId>, ConnectError> {
+    pub(crate) async fn visible_tables(&mut self) -> Result<Vec<TableId>, ConnectError> {
         let query = "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE IN ('BASE TABLE', \
                      'SYSTEM VERSIONED', 'SEQUENCE')";
         let mut rows = self.connection.rows(query).await?;
@@ -395,7 +402,7 @@ impl ServerSession {
     }
 
     /// The captured tables and their databases, in the order of the snapshot.
-    pub async fn tables(&mut self, options: &MySqlOptions) -> Result<Vec<TableId>, ConnectError> {
+    pub(crate) async fn tables(&mut self, options: &MySqlOptions) -> Result<Vec<TableId>, ConnectError> {
         let mut tables = self.visible_tables().await?;
         tables.retain(|table| options.captures(table));
         tables.sort_by_cached_key(|table| {
@@ -409,7 +416,7 @@ impl ServerSession {
 
     /// The MERGE tables in the databases of the `captured` tables, each with the tables that it consists of. They only get
     /// a warning, so the server's errors are logged.
-    pub async fn merge_tables(
+    pub(crate) async fn merge_tables(
         &mut self,
         captured: &[TableId],
     ) -> Result<Vec<(TableId, Vec<TableId>)>, ConnectError> {
@@ -458,7 +465,7 @@ impl ServerSession {
 
     /// Whether the user may read every table of a database. The server hides unreadable tables, and reports that a
     /// table does not exist only to a user who may read all.
-    pub async fn shows_all(&mut self, schema: &str) -> Result<bool, ConnectError> {
+    pub(crate) async fn shows_all(&mut self, schema: &str) -> Result<bool, ConnectError> {
         let probe = format!(
             "SELECT 1 FROM {}.klamm_checks_its_privileges LIMIT 0",
             quoted(schema)
@@ -470,13 +477,16 @@ impl ServerSession {
     }
 
     /// The current definition of a table or database, and the statement that would create it; `None` if it is gone.
-    pub async fn show(&mut self, table: &TableId) -> Result<Option<(TableDefinition, String)>, ConnectError> {
+    pub(crate) async fn show(
+        &mut self,
+        table: &TableId,
+    ) -> Result<Option<(TableDefinition, String)>, ConnectError> {
         Ok(self.try_show(table).await?)
     }
 
     /// Like [`ServerSession::show`], but the error tells a refusal of this table from a passing failure. A
     /// caller that can do without the table needs that difference.
-    pub async fn try_show(
+    pub(crate) async fn try_show(
         &mut self,
         table: &TableId,
     ) -> Result<Option<(TableDefinition, String)>, QueryError> {
@@ -547,7 +557,7 @@ impl ServerSession {
         }))
     }
 
-    pub async fn table_status(&mut self, table: &TableId) -> Result<TableStatus, ConnectError> {
+    pub(crate) async fn table_status(&mut self, table: &TableId) -> Result<TableStatus, ConnectError> {
         self.connection.use_utc().await?;
         let query = format!(
             "SELECT TABLE_TYPE, ENGINE, FLOOR(UNIX_TIMESTAMP(CREATE_TIME)) FROM information_schema.TABLES \
@@ -573,7 +583,7 @@ impl ServerSession {
     /// Returns the definitions of tables at a binlog position: the current ones, unless a later statement has changed
     /// them. The server logs a statement before its effect is visible, so the definitions are read before the
     /// look-ahead.
-    pub async fn define(
+    pub(crate) async fn define(
         &mut self,
         tables: &[TableId],
         binlog: &BinlogPosition,
@@ -586,7 +596,7 @@ impl ServerSession {
     }
 
     /// Like [`ServerSession::define`], for uncaptured tables. The user need not have any right to them.
-    pub async fn define_if_readable(
+    pub(crate) async fn define_if_readable(
         &mut self,
         tables: &[TableId],
         binlog: &BinlogPosition,
@@ -600,7 +610,7 @@ impl ServerSession {
 
     /// Like [`ServerSession::define`], but also finds a table under the name that later statements have given it.
     /// `current` is its definition under this name, read just now.
-    pub async fn define_through_renames(
+    pub(crate) async fn define_through_renames(
         &mut self,
         table: &TableId,
         current: Option<TableDefinition>,
@@ -666,7 +676,7 @@ impl ServerSession {
     }
 
     /// Clears the look-ahead. What it found after a snapshot says nothing about the binlog before the snapshot.
-    pub fn forget_ahead(&mut self) {
+    pub(crate) fn forget_ahead(&mut self) {
         self.ahead = LookAhead::default();
     }
 
@@ -735,7 +745,7 @@ impl ServerSession {
     }
 
     /// Whether a statement about these tables may reach others: through a view, a trigger or a stored function.
-    pub async fn may_reach(
+    pub(crate) async fn may_reach(
         &mut self,
         targets: &[TableId],
         calls: &BTreeSet<String>,
@@ -758,7 +768,7 @@ impl ServerSession {
 }
 
 /// The events of a group, from memory or from the server.
-pub struct GroupEvents {
+pub(crate) struct GroupEvents {
     pub group: EventGroup,
     held: std::vec::IntoIter<Event>,
     log: Option<Box<BinlogClient>>,
@@ -766,7 +776,7 @@ pub struct GroupEvents {
 }
 
 impl GroupEvents {
-    pub async fn open(
+    pub(crate) async fn open(
         server: &mut ServerSession,
         mut group: EventGroup,
     ) -> Result<GroupEvents, ConnectError> {
@@ -787,7 +797,7 @@ impl GroupEvents {
     }
 
     /// The next event, and its index.
-    pub async fn next(&mut self) -> Result<Option<(Event, u64)>, ConnectError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(Event, u64)>, ConnectError> {
         let event = match &mut self.log {
             Some(log) if self.index < self.group.length => {
                 let start = &self.group.start;

@@ -8,7 +8,7 @@ use crate::cdc::settings as common;
 use crate::mysql::Address;
 
 #[rustfmt::skip]
-pub const SOURCE: &[Setting] = &[
+pub(crate) const SOURCE: &[Setting] = &[
     Setting::required("database.hostname", Type::Text, "Where MySQL or MariaDB is."),
     Setting::new("database.port", Type::Number, "3306", "Its port.").at_least(1).at_most(65_535),
     Setting::required("database.user", Type::Text, "The user; it needs SELECT, RELOAD, REPLICATION SLAVE and REPLICATION CLIENT."),
@@ -74,7 +74,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("column.blacklist", "column.exclude.list"),
 ];
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     common::PATTERNS,
     NameRule::served(
         "database.server.name database.whitelist database.blacklist table.whitelist table.blacklist column.whitelist \
@@ -161,7 +161,7 @@ pub const NAMES: &[NameRule] = &[
 ];
 
 /// The settings under their present names.
-pub fn renamed(raw_config: &RawConfig) -> RawConfig {
+pub(crate) fn renamed(raw_config: &RawConfig) -> RawConfig {
     let mut raw_config = raw_config.clone();
     for (old, new) in RENAMED {
         if let Some(value) = raw_config
@@ -182,7 +182,7 @@ pub fn renamed(raw_config: &RawConfig) -> RawConfig {
 }
 
 /// Finds unsupported settings that the tables of settings and names cannot express.
-pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     let raw_config = &renamed(raw_config);
     let text = |name: &str| raw_config.get(name).map_or("", |value| value.trim());
     let mut findings = common::review_masks(raw_config);

@@ -33,7 +33,7 @@ const BLOCKING_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Begins a transaction with a consistent view, and returns a binlog position. The view contains everything before that
 /// position and, unless the settings forbid locks, nothing after it. `None` if the lock has to be requested later.
-pub async fn open_view(
+pub(crate) async fn open_view(
     options: &MySqlOptions,
     server: &mut ServerSession,
     locks: &mut SnapshotLocks,
@@ -73,10 +73,10 @@ pub async fn open_view(
 }
 
 /// Reads one table after the other, in the transaction of [`open_view`].
-pub struct Snapshot(snapshot::Snapshot<TableReader>);
+pub(crate) struct Snapshot(snapshot::Snapshot<TableReader>);
 
 impl Snapshot {
-    pub fn new(
+    pub(crate) fn new(
         options: &MySqlOptions,
         position: &SourceOffset,
         tables: Vec<(TableId, Option<TableDefinition>)>,
@@ -100,7 +100,7 @@ impl Snapshot {
     }
 
     /// The next rows. With the last ones, the position is no longer `in_snapshot`.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &MySqlOptions,
         server: &mut ServerSession,
@@ -126,14 +126,14 @@ impl Snapshot {
 }
 
 /// The snapshot of one table without a key. It stays first in the queue of snapshots until it has ended.
-pub struct BlockingSnapshot {
+pub(crate) struct BlockingSnapshot {
     table: TableId,
     snapshot: snapshot::Snapshot<TableReader>,
 }
 
 impl BlockingSnapshot {
     /// Begins the snapshot, while the stream is at `binlog`.
-    pub async fn begin(
+    pub(crate) async fn begin(
         options: &MySqlOptions,
         server: &mut ServerSession,
         locks: &mut SnapshotLocks,
@@ -168,7 +168,7 @@ impl BlockingSnapshot {
     }
 
     /// Appends the next rows, and returns whether they are the last.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &MySqlOptions,
         server: &mut ServerSession,

@@ -5,7 +5,7 @@ const TOKENS_MAX: usize = 500_000;
 
 /// What changes the meaning of a statement.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Dialect {
+pub(crate) struct Dialect {
     pub is_mariadb: bool,
     /// Whether `lower_case_table_names` is on.
     pub folds_names: bool,
@@ -14,7 +14,7 @@ pub struct Dialect {
 }
 
 impl Dialect {
-    pub fn real_is_float(self) -> bool {
+    pub(crate) fn real_is_float(self) -> bool {
         self.sql_mode & 1 != 0
     }
 
@@ -23,22 +23,22 @@ impl Dialect {
     }
 
     /// In the modes ORACLE and MAXDB, the names of types mean other types.
-    pub fn has_foreign_types(self) -> bool {
+    pub(crate) fn has_foreign_types(self) -> bool {
         self.sql_mode & (1 << 9 | 1 << 12) != 0
     }
 
     /// Whether a value that its column cannot hold fails the statement.
-    pub fn is_strict(self) -> bool {
+    pub(crate) fn is_strict(self) -> bool {
         self.sql_mode & (1 << 21 | 1 << 22) != 0
     }
 
     /// Whether AUTO_INCREMENT replaces zero as it does NULL.
-    pub fn increments_zero(self) -> bool {
+    pub(crate) fn increments_zero(self) -> bool {
         self.sql_mode & 1 << 19 == 0
     }
 
     /// Whether a CHAR is read with the spaces that fill it.
-    pub fn pads_chars(self) -> bool {
+    pub(crate) fn pads_chars(self) -> bool {
         self.sql_mode & 1 << 31 != 0
     }
 
@@ -47,7 +47,7 @@ impl Dialect {
     }
 
     /// The name of a database or table as the server has it.
-    pub fn folded(self, name: &str) -> String {
+    pub(crate) fn folded(self, name: &str) -> String {
         if self.folds_names {
             name.to_lowercase()
         } else {
@@ -57,7 +57,7 @@ impl Dialect {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Token {
+pub(crate) enum Token {
     /// A keyword, a name without quotes, or a number.
     Word(String),
     Name(String),
@@ -68,7 +68,7 @@ pub enum Token {
 }
 
 /// Splits a statement into tokens. Also returns whether the list is complete.
-pub fn tokens(mut sql: &str, dialect: Dialect) -> (Vec<Token>, bool) {
+pub(crate) fn tokens(mut sql: &str, dialect: Dialect) -> (Vec<Token>, bool) {
     let mut tokens = Vec::new();
     let mut is_in_versioned = false;
     while tokens.len() < TOKENS_MAX {
@@ -164,15 +164,15 @@ fn quoted(sql: &str, quote: char, has_escapes: bool) -> Option<(String, &str)> {
 
 /// The tokens that are left.
 #[derive(Clone, Copy)]
-pub struct Cursor<'a>(pub &'a [Token]);
+pub(crate) struct Cursor<'a>(pub &'a [Token]);
 
 impl<'a> Cursor<'a> {
-    pub fn next(&mut self) -> Option<&'a Token> {
+    pub(crate) fn next(&mut self) -> Option<&'a Token> {
         self.0.split_off_first()
     }
 
     /// Consumes these space-separated keywords if they come next.
-    pub fn eat(&mut self, words: &str) -> bool {
+    pub(crate) fn eat(&mut self, words: &str) -> bool {
         let mut rest = *self;
         let is_next =
             |word: &str| matches!(rest.next(), Some(Token::Word(next)) if next.eq_ignore_ascii_case(word));
@@ -184,19 +184,19 @@ impl<'a> Cursor<'a> {
     }
 
     /// Like `eat`, for the first match among choices that `|` separates.
-    pub fn eat_any(&mut self, choices: &str) -> bool {
+    pub(crate) fn eat_any(&mut self, choices: &str) -> bool {
         choices.split('|').any(|words| self.eat(words))
     }
 
-    pub fn peek_any(mut self, choices: &str) -> bool {
+    pub(crate) fn peek_any(mut self, choices: &str) -> bool {
         self.eat_any(choices)
     }
 
-    pub fn sign(&mut self, sign: char) -> bool {
+    pub(crate) fn sign(&mut self, sign: char) -> bool {
         self.0.first() == Some(&Token::Sign(sign)) && self.next().is_some()
     }
 
-    pub fn name(&mut self) -> Option<&'a str> {
+    pub(crate) fn name(&mut self) -> Option<&'a str> {
         let (Token::Word(name) | Token::Name(name) | Token::Text(name)) = self.0.first()? else {
             return None;
         };
@@ -205,7 +205,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// `[[DATABASE.]TABLE.]NAME`, which MariaDB and MySQL 5.7 accept for a column.
-    pub fn column_name(&mut self) -> Option<&'a str> {
+    pub(crate) fn column_name(&mut self) -> Option<&'a str> {
         self.sign('.');
         let mut name = self.name()?;
         while self.sign('.') {
@@ -215,7 +215,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Takes a pair of parentheses if it comes next, and returns what is between them.
-    pub fn parenthesized(&mut self) -> Option<Cursor<'a>> {
+    pub(crate) fn parenthesized(&mut self) -> Option<Cursor<'a>> {
         let mut depth = 0_i32;
         let closes = |token: &Token| {
             depth += i32::from(*token == Token::Sign('(')) - i32::from(*token == Token::Sign(')'));
@@ -228,19 +228,19 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips a token, or over parentheses with their content. Returns whether there was any.
-    pub fn skip(&mut self) -> bool {
+    pub(crate) fn skip(&mut self) -> bool {
         self.parenthesized().is_some() || self.next().is_some()
     }
 
     /// Takes everything before the first of these keywords outside parentheses.
-    pub fn until(&mut self, choices: &str) -> Cursor<'a> {
+    pub(crate) fn until(&mut self, choices: &str) -> Cursor<'a> {
         let all = self.0;
         while !self.peek_any(choices) && self.skip() {}
         Cursor(&all[..all.len() - self.0.len()])
     }
 
     /// The parts between commas outside parentheses.
-    pub fn items(mut self) -> Vec<Cursor<'a>> {
+    pub(crate) fn items(mut self) -> Vec<Cursor<'a>> {
         let mut items = Vec::new();
         while !self.0.is_empty() {
             let all = self.0;

@@ -24,7 +24,7 @@ use crate::cdc::keyless::ViewPosition;
 use crate::jdbc::TableId;
 
 /// A task that has checked its stored position, and may still need a view for its snapshot.
-pub struct PendingStart {
+pub(crate) struct PendingStart {
     pub changes: ChangeProcessor,
     pub locks: SnapshotLocks,
     tables: Vec<TableId>,
@@ -35,7 +35,7 @@ pub struct PendingStart {
 }
 
 /// Loads the position with its definitions, and decides whether a snapshot comes first.
-pub async fn prepare(
+pub(crate) async fn prepare(
     options: &MySqlOptions,
     server: &mut ServerSession,
     positions: &SourceOffsets,
@@ -177,7 +177,7 @@ pub async fn prepare(
 }
 
 /// What follows an attempt to finish the start.
-pub enum StartOutcome {
+pub(crate) enum StartOutcome {
     /// The snapshot's lock has to be requested later.
     Postponed,
     Snapshot(Box<Snapshot>),
@@ -186,7 +186,7 @@ pub enum StartOutcome {
 
 impl PendingStart {
     /// Opens the snapshot's view, and applies the signals in `positions`.
-    pub async fn finish(
+    pub(crate) async fn finish(
         &mut self,
         options: &MySqlOptions,
         server: &mut ServerSession,

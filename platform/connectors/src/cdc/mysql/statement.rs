@@ -21,7 +21,7 @@ const HARMLESS_LISTS: &str = "ORDER BY|ADD PARTITION|REORGANIZE PARTITION|COALES
 
 /// The columns of a new table.
 #[derive(Debug, PartialEq)]
-pub enum TableContent {
+pub(crate) enum TableContent {
     Parts(Vec<Alteration>),
     Like(TableId),
     /// They are not understood.
@@ -29,7 +29,7 @@ pub enum TableContent {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Statement {
+pub(crate) enum Statement {
     /// `charset` is empty for the server's.
     CreateDatabase {
         name: String,
@@ -83,7 +83,7 @@ pub enum Statement {
 }
 
 /// How a database is named among tables.
-pub fn database(name: &str) -> TableId {
+pub(crate) fn database(name: &str) -> TableId {
     TableId {
         schema: name.to_owned(),
         name: String::new(),
@@ -91,7 +91,7 @@ pub fn database(name: &str) -> TableId {
 }
 
 /// The tables that the option UNION of CREATE TABLE or ALTER TABLE makes a MERGE table of.
-pub fn merged_tables(sql: &str, database: &str, dialect: Dialect) -> Vec<TableId> {
+pub(crate) fn merged_tables(sql: &str, database: &str, dialect: Dialect) -> Vec<TableId> {
     let (tokens, _) = tokens(sql, dialect);
     let mut cursor = Cursor(&tokens);
     cursor.until("UNION");
@@ -105,7 +105,7 @@ pub fn merged_tables(sql: &str, database: &str, dialect: Dialect) -> Vec<TableId
 
 impl Statement {
     /// `database` is the session's.
-    pub fn parse(sql: &str, database: &str, dialect: Dialect) -> Statement {
+    pub(crate) fn parse(sql: &str, database: &str, dialect: Dialect) -> Statement {
         let (tokens, is_whole) = tokens(sql, dialect);
         let mut cursor = Cursor(tokens.strip_suffix(&[Token::Sign(';')]).unwrap_or(&tokens));
         if cursor.eat("SET STATEMENT") {
@@ -119,7 +119,7 @@ impl Statement {
     }
 
     /// The old and the new name of each table that it renames.
-    pub fn renames(&self) -> Vec<(&TableId, &TableId)> {
+    pub(crate) fn renames(&self) -> Vec<(&TableId, &TableId)> {
         match self {
             Statement::Rename(pairs) => pairs.iter().map(|(from, to)| (from, to)).collect(),
             Statement::Alter {
@@ -132,7 +132,7 @@ impl Statement {
     }
 
     /// The tables that it changes, and that have their names before and after it.
-    pub fn changes_in_place(&self) -> impl Iterator<Item = &TableId> {
+    pub(crate) fn changes_in_place(&self) -> impl Iterator<Item = &TableId> {
         let tables = match self {
             Statement::Alter { table, .. } if self.renames().is_empty() => [Some(table), None],
             Statement::Exchange { table, other } => [Some(table), other.as_ref()],
@@ -142,7 +142,7 @@ impl Statement {
     }
 
     /// The table or database of CREATE ... IF NOT EXISTS.
-    pub fn creates_if_absent(&self) -> Option<TableId> {
+    pub(crate) fn creates_if_absent(&self) -> Option<TableId> {
         match self {
             Statement::CreateDatabase {
                 name,
@@ -159,7 +159,7 @@ impl Statement {
     }
 
     /// The existing tables and databases whose definition it may change in a way that shows in records.
-    pub fn redefines(&self) -> Vec<TableId> {
+    pub(crate) fn redefines(&self) -> Vec<TableId> {
         match self {
             Statement::CreateDatabase { if_absent: true, .. } | Statement::Create { if_absent: true, .. } => {
                 Vec::new()

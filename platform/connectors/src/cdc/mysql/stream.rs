@@ -45,7 +45,7 @@ const TABLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// After this long without a heartbeat, a poll no longer returns in between, which would count as progress.
 const SILENCE_SUSPECT: Duration = Duration::from_secs(5);
 
-pub struct BinlogStream {
+pub(crate) struct BinlogStream {
     log: Box<BinlogClient>,
     server: Box<ServerSession>,
     changes: ChangeProcessor,
@@ -78,7 +78,11 @@ pub struct BinlogStream {
 }
 
 impl BinlogStream {
-    pub fn new(server: Box<ServerSession>, log: Box<BinlogClient>, changes: ChangeProcessor) -> BinlogStream {
+    pub(crate) fn new(
+        server: Box<ServerSession>,
+        log: Box<BinlogClient>,
+        changes: ChangeProcessor,
+    ) -> BinlogStream {
         BinlogStream {
             table_warnings: Vec::new(),
             log,
@@ -103,16 +107,16 @@ impl BinlogStream {
         }
     }
 
-    pub fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.blocking.is_some() || self.last_poll.has_backlog(&self.changes.position.progress)
     }
 
     /// Applies a signal. An invalid one is logged.
-    pub async fn signal(&mut self, signal: Json) {
+    pub(crate) async fn signal(&mut self, signal: Json) {
         let tables: Vec<TableId> = self
             .changes
             .catalog
@@ -125,7 +129,7 @@ impl BinlogStream {
         }
     }
 
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &MySqlOptions,
         write: &PendingWrite,

@@ -23,14 +23,14 @@ use crate::mysql::quoted;
 use crate::mysql::zone::utc_time;
 
 /// Gives the value of a column, by its index.
-pub type Cells<'a> = &'a dyn Fn(usize) -> ParseResult<Cell>;
+pub(crate) type Cells<'a> = &'a dyn Fn(usize) -> ParseResult<Cell>;
 
 /// Where `source` has the names of database and table.
-pub const NAME_AT: (usize, usize) = (5, 9);
+pub(crate) const NAME_AT: (usize, usize) = (5, 9);
 
 /// The origin of a change.
 #[derive(Clone, Debug, Default)]
-pub struct SourceInfo {
+pub(crate) struct SourceInfo {
     /// `None` for a change; otherwise the kind of snapshot.
     pub snapshot: Option<&'static str>,
     /// When it was committed, and the current time, in microseconds since 1970.
@@ -47,7 +47,7 @@ pub struct SourceInfo {
 
 impl SourceInfo {
     /// The value of `source`, for a table or, without its name, for a database.
-    pub fn stamp(&self, options: &MySqlOptions, (database, table): &(Str, Str)) -> ChangeMetadata {
+    pub(crate) fn stamp(&self, options: &MySqlOptions, (database, table): &(Str, Str)) -> ChangeMetadata {
         let text = |text: &Option<Str>| text.clone().map_or(Value::Null, Value::String);
         let source = vec![
             Value::String(Str::from_static(env!("CARGO_PKG_VERSION"))),
@@ -81,7 +81,7 @@ impl SourceInfo {
 }
 
 /// The names of database and table, as records share them.
-pub fn shared(name: &TableId) -> (Str, Str) {
+pub(crate) fn shared(name: &TableId) -> (Str, Str) {
     (name.schema.as_str().into(), name.name.as_str().into())
 }
 
@@ -97,7 +97,7 @@ struct ColumnField {
 }
 
 /// A table, with its precomputed schemas.
-pub struct CapturedTable {
+pub(crate) struct CapturedTable {
     pub name: TableId,
     pub names: (Str, Str),
     pub columns: Vec<Column>,
@@ -118,7 +118,7 @@ pub struct CapturedTable {
 impl CapturedTable {
     /// # Errors
     /// [`ConnectError::Config`] if the table cannot be captured.
-    pub fn new(
+    pub(crate) fn new(
         options: &MySqlOptions,
         name: &TableId,
         definition: &TableDefinition,
@@ -223,44 +223,44 @@ impl CapturedTable {
     }
 
     /// The indexes of the columns that records have.
-    pub fn used(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn used(&self) -> impl Iterator<Item = usize> {
         self.key.iter().chain(&self.row).map(|part| part.at)
     }
 
     /// Whether every record has a key.
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         self.envelope.has_keys(self.key_is_unique_index)
     }
 
     /// The names of the columns in the keys of records.
-    pub fn key_names(&self) -> Vec<&str> {
+    pub(crate) fn key_names(&self) -> Vec<&str> {
         self.key.iter().map(|part| &*self.columns[part.at].name).collect()
     }
 
     /// The schemas of the fields in the keys of records.
-    pub fn key_schemas(&self) -> Vec<&Schema> {
+    pub(crate) fn key_schemas(&self) -> Vec<&Schema> {
         self.key.iter().map(|part| &*part.schema).collect()
     }
 
     /// The names of the columns in the values of records.
-    pub fn value_names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn value_names(&self) -> impl Iterator<Item = &str> {
         self.row.iter().map(|part| &*self.columns[part.at].name)
     }
 
     /// Whether the schema of values has a default for a column.
-    pub fn has_schema_default(&self, at: usize) -> bool {
+    pub(crate) fn has_schema_default(&self, at: usize) -> bool {
         self.row
             .iter()
             .any(|part| part.at == at && part.schema.default.is_some())
     }
 
     /// Whether the server may compute a value while a query reads it, which it does in the session's time zone.
-    pub fn has_generated_columns(&self) -> bool {
+    pub(crate) fn has_generated_columns(&self) -> bool {
         self.used().any(|at| self.columns[at].generated)
     }
 
     /// The columns for a query, which runs in the local zone if it `is_local`. Those that no record has are not read.
-    pub fn column_list(&self, is_local: bool) -> String {
+    pub(crate) fn column_list(&self, is_local: bool) -> String {
         let mut list = vec!["NULL".to_owned(); self.columns.len()];
         for at in self.used().chain(self.identity.iter().copied()) {
             let is_key = self.identity.contains(&at) || self.key.iter().any(|part| part.at == at);
@@ -276,14 +276,14 @@ impl CapturedTable {
     }
 
     /// The columns of [`CapturedTable::column_list`].
-    pub fn selected(&self) -> Vec<SelectedColumn> {
+    pub(crate) fn selected(&self) -> Vec<SelectedColumn> {
         let required = self.row.iter().filter(|part| !part.schema.optional);
         let needed = self.key.iter().chain(required).map(|part| part.at);
         SelectedColumn::all(self.columns.iter().map(|column| &*column.name), needed)
     }
 
     /// The value of a column in the result of a query.
-    pub fn queried(&self, values: &[Option<Bytes>], at: usize) -> ParseResult<Cell> {
+    pub(crate) fn queried(&self, values: &[Option<Bytes>], at: usize) -> ParseResult<Cell> {
         match values.get(at).cloned().flatten() {
             Some(bytes) => Cell::of_query(bytes, &self.columns[at], self.decoders[at]),
             None => Ok(Cell::NULL),
@@ -291,7 +291,7 @@ impl CapturedTable {
     }
 
     /// Returns a row's unique identity. It is the same for a row from the binlog and from a query.
-    pub fn identify(&self, cells: Cells<'_>) -> String {
+    pub(crate) fn identify(&self, cells: Cells<'_>) -> String {
         self.identity
             .iter()
             .map(|at| format!("{:?}", cells(*at)))
@@ -302,7 +302,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// [`ConnectError::Record`] for a value that does not fit its schema.
-    pub fn record(
+    pub(crate) fn record(
         &self,
         op: &'static str,
         cells: Cells<'_>,
@@ -313,7 +313,7 @@ impl CapturedTable {
             .record(self.key(cells)?, op, Value::Null, self.row(cells)?, stamp))
     }
 
-    pub fn key(&self, cells: Cells<'_>) -> Result<Data, ConnectError> {
+    pub(crate) fn key(&self, cells: Cells<'_>) -> Result<Data, ConnectError> {
         let (mut values, mut inexact) = (Vec::with_capacity(self.key.len()), Vec::new());
         for part in &self.key {
             let (cell, column) = (cells(part.at), &self.columns[part.at]);
@@ -326,7 +326,7 @@ impl CapturedTable {
         Ok(self.envelope.key(values, self.key_is_unique_index, &inexact))
     }
 
-    pub fn row(&self, cells: Cells<'_>) -> Result<Value, ConnectError> {
+    pub(crate) fn row(&self, cells: Cells<'_>) -> Result<Value, ConnectError> {
         let mut values = Vec::with_capacity(self.row.len());
         for part in &self.row {
             let cell = cells(part.at);

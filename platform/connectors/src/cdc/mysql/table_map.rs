@@ -13,7 +13,7 @@ use super::definition::{Column, Key, KeyKind, TableDefinition, Type};
 
 /// How a value is stored. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StorageType {
+pub(crate) enum StorageType {
     Int(usize),
     Float,
     Double,
@@ -40,7 +40,7 @@ pub enum StorageType {
 
 /// A column in the log.
 #[derive(Clone, Debug)]
-pub struct LoggedColumn {
+pub(crate) struct LoggedColumn {
     pub stored: StorageType,
     /// MariaDB's attribute COMPRESSED.
     pub is_compressed: bool,
@@ -53,13 +53,13 @@ pub struct LoggedColumn {
 }
 
 #[derive(Clone, Debug)]
-pub struct TableMap {
+pub(crate) struct TableMap {
     pub columns: Vec<LoggedColumn>,
     key: Vec<usize>,
 }
 
 /// The bytes that have the names of database and table, each with its length before it and a zero behind it.
-pub fn name_of(body: &[u8]) -> ParseResult<&[u8]> {
+pub(crate) fn name_of(body: &[u8]) -> ParseResult<&[u8]> {
     let mut input = ByteReader(body);
     input.take(8)?;
     let all = input.0;
@@ -71,7 +71,7 @@ pub fn name_of(body: &[u8]) -> ParseResult<&[u8]> {
 }
 
 /// The two names in those bytes.
-pub fn names(name: &[u8]) -> ParseResult<(String, String)> {
+pub(crate) fn names(name: &[u8]) -> ParseResult<(String, String)> {
     let mut input = ByteReader(name);
     let (database, _, table) = (input.sized()?, input.byte()?, input.sized()?);
     Ok((text(database), text(table)))
@@ -120,7 +120,7 @@ impl StorageType {
 }
 
 impl TableMap {
-    pub fn parse(body: &[u8], is_mariadb: bool, collations: &Collations) -> ParseResult<TableMap> {
+    pub(crate) fn parse(body: &[u8], is_mariadb: bool, collations: &Collations) -> ParseResult<TableMap> {
         let mut input = ByteReader(&body[8 + name_of(body)?.len()..]);
         let (kinds, mut parameters) = (input.sized()?, ByteReader(input.sized()?));
         let optional = input.take(kinds.len().div_ceil(8))?;
@@ -209,12 +209,12 @@ impl TableMap {
         Ok(())
     }
 
-    pub fn has_names(&self) -> bool {
+    pub(crate) fn has_names(&self) -> bool {
         self.columns.iter().all(|column| column.name.is_some())
     }
 
     /// Whether all that the map tells agrees with a definition.
-    pub fn fits(&self, definition: &TableDefinition) -> bool {
+    pub(crate) fn fits(&self, definition: &TableDefinition) -> bool {
         let Some((own, hidden)) = self.columns.split_at_checked(definition.columns.len()) else {
             return false;
         };
@@ -234,7 +234,7 @@ impl TableMap {
 
     /// Builds the definition from a table map that has column names. `hint` is a definition from another time, which
     /// supplies what the map lacks.
-    pub fn definition(&self, hint: &TableDefinition) -> Option<TableDefinition> {
+    pub(crate) fn definition(&self, hint: &TableDefinition) -> Option<TableDefinition> {
         let mut definition = TableDefinition {
             columns: Vec::new(),
             keys: Vec::new(),

@@ -12,7 +12,7 @@ use super::server::ServerSession;
 use crate::jdbc::TableId;
 
 /// Adds the likeliest twins of the `captured` tables to the catalog, which follows their DDL from then on.
-pub async fn load(
+pub(crate) async fn load(
     options: &MySqlOptions,
     server: &mut ServerSession,
     changes: &mut ChangeProcessor,

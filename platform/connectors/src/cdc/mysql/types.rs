@@ -19,7 +19,7 @@ use crate::postgres::text_parser::{Encoding, TimeUnit};
 
 /// `bigint.unsigned.handling.mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UnsignedMode {
+pub(crate) enum UnsignedMode {
     /// Like `Long`, with a warning about the first number that becomes negative.
     #[default]
     Unset,
@@ -30,7 +30,7 @@ pub enum UnsignedMode {
 
 /// How the values of MySQL and MariaDB are mapped.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MappingModes {
+pub(crate) struct MappingModes {
     pub mapping: TypeMapping,
     pub unsigned: UnsignedMode,
     /// `enable.time.adjuster`: whether the years up to 100 are taken for abbreviations.
@@ -39,7 +39,7 @@ pub struct MappingModes {
 
 /// How a cell becomes a value.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Conversion {
+pub(crate) enum Conversion {
     Same,
     Boolean,
     Bits,
@@ -57,7 +57,7 @@ pub enum Conversion {
 
 impl MappingModes {
     /// A column's schema, and how its cells become values. `is_boolean` is for TinyIntOneToBooleanConverter.
-    pub fn field(&self, column: &Column, is_boolean: bool) -> (Arc<Schema>, Conversion) {
+    pub(crate) fn field(&self, column: &Column, is_boolean: bool) -> (Arc<Schema>, Conversion) {
         let (schema, reading) = match is_boolean {
             true => (Schema::new(Kind::Boolean), Conversion::Boolean),
             false => self.of_type(column),
@@ -145,7 +145,7 @@ impl MappingModes {
     }
 
     /// Converts a cell to a value. The error names the setting that could represent the value.
-    pub fn value(&self, cell: Cell, reading: Conversion, column: &Column) -> ParseResult<Value> {
+    pub(crate) fn value(&self, cell: Cell, reading: Conversion, column: &Column) -> ParseResult<Value> {
         let unscaled = |text: &str, scale| {
             unscaled(text, scale)
                 .map(Value::Bytes)
@@ -196,12 +196,12 @@ impl MappingModes {
     }
 
     /// Whether a number becomes negative, although the user has not chosen that mode.
-    pub fn wraps_unasked(&self, cell: &Cell) -> bool {
+    pub(crate) fn wraps_unasked(&self, cell: &Cell) -> bool {
         matches!(cell, Cell::Large(_)) && self.unsigned == UnsignedMode::Unset
     }
 
     /// `None` unless other cells of the column may become the same value as this one.
-    pub fn inexact(&self, cell: &Cell, reading: Conversion, column: &Column) -> Option<InexactValue> {
+    pub(crate) fn inexact(&self, cell: &Cell, reading: Conversion, column: &Column) -> Option<InexactValue> {
         let (loss, text) = match (cell, reading) {
             // The lowest other TIMESTAMP is a second later.
             (Cell::Moment(DateTime::Zero(_)), Conversion::Zoned(_)) if column.required => return None,

@@ -10,7 +10,7 @@ use super::options::MySqlOptions;
 use super::server::ServerSession;
 
 /// Corrects the question marks that version 0.4.0 has stored for emoji in the labels of ENUM and SET.
-pub async fn correct_stored_labels(
+pub(crate) async fn correct_stored_labels(
     options: &MySqlOptions,
     server: &mut ServerSession,
     changes: &mut ChangeProcessor,

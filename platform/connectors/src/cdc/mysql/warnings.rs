@@ -12,7 +12,7 @@ use super::server::ServerSession;
 const SHARED_MAX: usize = 5;
 
 /// Returns warnings where the captured tables and their topics differ from what the settings suggest.
-pub fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor) -> Vec<String> {
+pub(crate) fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor) -> Vec<String> {
     let (naming, mut warnings) = (&options.common.naming, Vec::new());
     let (mut names, mut topics) = (Vec::new(), BTreeMap::new());
     for (table, _) in changes.catalog.tables() {
@@ -68,7 +68,7 @@ pub fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor) -> Vec
 }
 
 /// Returns warnings about changes of captured tables that the binlog does not contain.
-pub fn table_warnings(server: &ServerSession, changes: &ChangeProcessor) -> Vec<String> {
+pub(crate) fn table_warnings(server: &ServerSession, changes: &ChangeProcessor) -> Vec<String> {
     let (mut cascading, mut doubtful, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     for (name, definition) in changes
         .catalog

@@ -10,7 +10,7 @@ use crate::cdc::filters::digest;
 
 /// The columns of the captured tables and their partitions, by the tables' object ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ColumnHistory {
+pub(crate) struct ColumnHistory {
     /// A short digest of each column's name, in the order of their numbers. A dropped column keeps its last known name.
     names: BTreeMap<u32, Vec<Option<u16>>>,
     /// The indexes of the columns that were added with a value for the old rows which is not their default now.
@@ -26,7 +26,7 @@ pub struct ColumnHistory {
 
 /// A column in the catalog.
 #[derive(Default)]
-pub struct CatalogColumn {
+pub(crate) struct CatalogColumn {
     pub table: u32,
     pub type_oid: u32,
     pub modifier: i32,
@@ -40,7 +40,7 @@ pub struct CatalogColumn {
 
 impl CatalogColumn {
     /// Whether the rows from before it may have another value than the default, which a sink gives them.
-    pub fn differs_from_default(&self) -> bool {
+    pub(crate) fn differs_from_default(&self) -> bool {
         match &self.old_value {
             Some(value) => !defaults::is_constant(&self.default, value),
             None => !self.default.is_empty(),
@@ -54,7 +54,7 @@ fn short_digest(name: &str) -> u16 {
 
 impl ColumnHistory {
     /// Adds the next column of a table.
-    pub fn push(&mut self, column: &CatalogColumn) {
+    pub(crate) fn push(&mut self, column: &CatalogColumn) {
         let names = self.names.entry(column.table).or_default();
         let differs = column.differs_from_default();
         if column.old_value.is_some() && differs {
@@ -72,7 +72,7 @@ impl ColumnHistory {
     }
 
     /// Notes that records have had these columns of a table without a default.
-    pub fn note_sent<'a>(&mut self, table: u32, columns: impl Iterator<Item = &'a str>) {
+    pub(crate) fn note_sent<'a>(&mut self, table: u32, columns: impl Iterator<Item = &'a str>) {
         let (Some(unsent), Some(names)) = (self.unsent.get_mut(&table), self.names.get(&table)) else {
             return;
         };
@@ -82,14 +82,14 @@ impl ColumnHistory {
     }
 
     /// Whether a table has got a column since `before`.
-    pub fn has_grown(&self, before: &ColumnHistory, table: u32) -> bool {
+    pub(crate) fn has_grown(&self, before: &ColumnHistory, table: u32) -> bool {
         let both = self.names.get(&table).zip(before.names.get(&table));
         both.is_some_and(|(names, known)| names.len() > known.len())
     }
 
     /// Takes the names of dropped columns from `before`. Returns the tables in which, since then, a column was renamed,
     /// has replaced one of its name, or has got old rows that differ from its default.
-    pub fn compare(&mut self, before: &ColumnHistory) -> Vec<u32> {
+    pub(crate) fn compare(&mut self, before: &ColumnHistory) -> Vec<u32> {
         let mut altered = Vec::new();
         for (table, names) in &mut self.names {
             let Some(known) = before.names.get(table) else {

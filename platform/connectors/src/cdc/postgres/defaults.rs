@@ -22,7 +22,12 @@ const NOW: [&str; 5] = [
 ];
 
 /// The default for a column's schema; `None` if there is none that a schema could hold.
-pub fn value_of(expression: &str, type_oid: u32, is_enum: bool, reading: &TextParser) -> Option<Value> {
+pub(crate) fn value_of(
+    expression: &str,
+    type_oid: u32,
+    is_enum: bool,
+    reading: &TextParser,
+) -> Option<Value> {
     let zero = match is_enum {
         true => None,
         false => Some(zero_text(type_oid)?),
@@ -64,12 +69,12 @@ fn zero_text(type_oid: u32) -> Option<&'static str> {
 }
 
 /// Whether a schema has the default of such a column under all settings. A `numeric` without a scale may be a struct.
-pub fn is_in_schema(type_oid: u32, modifier: i32) -> bool {
+pub(crate) fn is_in_schema(type_oid: u32, modifier: i32) -> bool {
     zero_text(type_oid).is_some() && (type_oid != oid::NUMERIC || modifier != -1)
 }
 
 /// The default of an array, if it is a literal of plain values.
-pub fn array_of(expression: &str, reading: &TextParser) -> Option<Value> {
+pub(crate) fn array_of(expression: &str, reading: &TextParser) -> Option<Value> {
     let text = quoted(expression.strip_prefix('\'')?);
     let is_plain = |item: &Value| !matches!(item, Value::Null | Value::Struct(_) | Value::Map(_));
     let value = reading.read(&Bytes::from(text)).ok()?;
@@ -78,7 +83,7 @@ pub fn array_of(expression: &str, reading: &TextParser) -> Option<Value> {
 }
 
 /// Whether an expression is a constant with this value.
-pub fn is_constant(expression: &str, value: &str) -> bool {
+pub(crate) fn is_constant(expression: &str, value: &str) -> bool {
     let text = match expression {
         "true" => "t".to_owned(),
         "false" => "f".to_owned(),

@@ -15,7 +15,7 @@ use crate::cdc::filters::digest;
 
 /// The state of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SlotState {
+pub(crate) enum SlotState {
     /// It does not exist.
     Missing,
     /// PostgreSQL has deleted the log that the slot needs.
@@ -26,7 +26,7 @@ pub enum SlotState {
 
 /// The server's write-ahead log.
 #[derive(Debug)]
-pub struct WalHistory {
+pub(crate) struct WalHistory {
     pub lineage: WalIdentity,
     /// Where each timeline ends on this server, the current one included.
     pub ends: BTreeMap<u64, u64>,
@@ -34,7 +34,7 @@ pub struct WalHistory {
 
 /// Why the topics cannot be continued from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gap {
+pub(crate) enum Gap {
     NoSlot,
     OtherServer,
     Diverged,
@@ -46,7 +46,7 @@ pub enum Gap {
 }
 
 impl Gap {
-    pub fn describe(self, slot: &str, publication: &str) -> String {
+    pub(crate) fn describe(self, slot: &str, publication: &str) -> String {
         let lost = |reason| format!("the replication slot {slot} is lost: {reason}");
         match self {
             Gap::NoSlot => "snapshot.mode was initial_only, which keeps no position in the log".to_owned(),
@@ -71,7 +71,7 @@ impl Gap {
 }
 
 /// The position at which to resume with this server.
-pub fn resume(
+pub(crate) fn resume(
     mut position: SourceOffset,
     history: &WalHistory,
     slot: SlotState,
@@ -123,7 +123,7 @@ const UPGRADED_SLOT_OFFSET_MAX: u64 = 4 << 10;
 /// Carries a position and its publication over to a server that `pg_upgrade` has made of theirs. That server has another
 /// system identifier, but continues the log and keeps the ids of tables. `pg_upgrade` refuses a slot with unread changes,
 /// so none is missing.
-pub fn follow_upgrade(
+pub(crate) fn follow_upgrade(
     position: &mut SourceOffset,
     before: &mut Publication,
     current: &Publication,
@@ -158,14 +158,14 @@ pub fn follow_upgrade(
 }
 
 /// How many ids [`Publication::others`] keeps, so that it fits into an offset.
-pub const OTHERS_MAX: usize = 2000;
+pub(crate) const OTHERS_MAX: usize = 2000;
 
 /// How many names [`Publication::gone`] keeps.
 const GONE_MAX: usize = 1000;
 
 /// A change that was logged under a name that its table did not have at the last publication check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MisnamedChange {
+pub(crate) struct MisnamedChange {
     pub table: u32,
     /// A digest of that name.
     pub name: u32,
@@ -178,7 +178,7 @@ pub struct MisnamedChange {
 
 /// A publication, by object ids. An object that is dropped and created again has another id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Publication {
+pub(crate) struct Publication {
     pub id: u32,
     /// The captured tables in it, each with the id of its membership; 0 if it is included without being named.
     pub tables: BTreeMap<u32, u32>,
@@ -226,7 +226,7 @@ pub struct Publication {
 }
 
 impl Publication {
-    pub fn from_json(offset: &Json) -> Option<Publication> {
+    pub(crate) fn from_json(offset: &Json) -> Option<Publication> {
         fn nested<T: DeserializeOwned + Default>(field: &Json) -> T {
             let parsed = field.as_str().and_then(|text| serde_json::from_str(text).ok());
             parsed.unwrap_or_default()
@@ -263,7 +263,7 @@ impl Publication {
         })
     }
 
-    pub fn to_json(&self) -> Json {
+    pub(crate) fn to_json(&self) -> Json {
         let (tables, names) = (json!(self.tables).to_string(), json!(self.names).to_string());
         json!({
             "id": self.id,
@@ -291,7 +291,7 @@ impl Publication {
     }
 
     /// Notes the tables whose topics may differ from them, up to `before` or since.
-    pub fn add_differences(&mut self, before: &Publication) {
+    pub(crate) fn add_differences(&mut self, before: &Publication) {
         self.add_rewritten(before);
         for id in self.columns.compare(&before.columns) {
             let parent = self
@@ -312,7 +312,7 @@ impl Publication {
     }
 
     /// The tables that the main publication lists now, and whose inserts alone were captured for a while since `before`.
-    pub fn listed_again(&self, before: &Publication) -> Vec<u32> {
+    pub(crate) fn listed_again(&self, before: &Publication) -> Vec<u32> {
         let was_unlisted = |id: &u32, membership: &u32| match before.tables.get(id) {
             Some(earlier) => earlier != membership,
             None => before.incomplete.contains(id),
@@ -327,7 +327,7 @@ impl Publication {
     }
 
     /// Whether the topic of this name has had no record, as far as the checks of the publication have seen.
-    pub fn has_unused_topic(&self, id: u32, name: &str) -> bool {
+    pub(crate) fn has_unused_topic(&self, id: u32, name: &str) -> bool {
         !self.tables.contains_key(&id)
             && !self.incomplete.contains(&id)
             && !self.gone.contains(&digest(name))
@@ -355,7 +355,7 @@ impl Publication {
     }
 
     /// The partitions that a table has got since `before`.
-    pub fn new_partitions(&self, before: &Publication, table: u32) -> Vec<u32> {
+    pub(crate) fn new_partitions(&self, before: &Publication, table: u32) -> Vec<u32> {
         let (Some(now), Some(then)) = (&self.partitions, &before.partitions) else {
             return Vec::new();
         };
@@ -366,7 +366,7 @@ impl Publication {
     }
 
     /// Whether a table has lost a partition since `before`.
-    pub fn has_lost_partition(&self, before: &Publication, table: u32) -> bool {
+    pub(crate) fn has_lost_partition(&self, before: &Publication, table: u32) -> bool {
         let (Some(now), Some(then)) = (&self.partitions, &before.partitions) else {
             return false;
         };
@@ -375,7 +375,7 @@ impl Publication {
     }
 
     /// Notes the names that were captured in `before` or earlier, and are not now.
-    pub fn note_gone(&mut self, before: &Publication) {
+    pub(crate) fn note_gone(&mut self, before: &Publication) {
         let mut seen = BTreeSet::from_iter(self.names.values().copied());
         let names = before.gone.iter().chain(before.names.values()).copied();
         self.gone = names.filter(|name| seen.insert(*name)).collect();
@@ -383,13 +383,13 @@ impl Publication {
     }
 
     /// Whether a table existed without being captured.
-    pub fn leaves_out(&self, id: u32) -> bool {
+    pub(crate) fn leaves_out(&self, id: u32) -> bool {
         let is_older = self.others.len() >= OTHERS_MAX && self.others.first() > Some(&id);
         !self.tables.contains_key(&id) && (is_older || self.others.contains(&id))
     }
 
     /// Whether another table of the publication has this table's name.
-    pub fn has_predecessor(&self, id: u32, name: &str) -> bool {
+    pub(crate) fn has_predecessor(&self, id: u32, name: &str) -> bool {
         let name = digest(name);
         self.names
             .iter()
@@ -399,7 +399,7 @@ impl Publication {
     /// Whether a table may have rows that never came under its name: it has been added to the publication since
     /// `before`, was renamed, or has taken the name of another. A table that is included without being named has been
     /// so since its creation, but its changes were left out while the settings did not choose it.
-    pub fn is_newly_captured(&self, before: &Publication, id: u32, name: &str) -> bool {
+    pub(crate) fn is_newly_captured(&self, before: &Publication, id: u32, name: &str) -> bool {
         match (self.tables.get(&id), before.tables.contains_key(&id)) {
             (None, _) => false,
             (Some(_), true) => before.names.get(&id).is_some_and(|known| *known != digest(name)),
@@ -414,7 +414,7 @@ impl Publication {
     }
 
     /// The tables that have been removed from the publication since `before`, even briefly.
-    pub fn removed_since(&self, before: &Publication) -> BTreeSet<u32> {
+    pub(crate) fn removed_since(&self, before: &Publication) -> BTreeSet<u32> {
         // A move between the two publications of a pair keeps the inserts: see `listed_again`.
         let has_moved = |table: &u32| {
             self.tables.contains_key(table)

@@ -29,7 +29,7 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL 
 
 /// Opens the views of chunks, and tracks the position at which the last chunk is emitted.
 #[derive(Default)]
-pub struct ChunkViews {
+pub(crate) struct ChunkViews {
     /// For rule 1: an id above those of all transactions that the stream has passed, except for those in `passed`.
     barrier: Option<u64>,
     passed: Vec<u32>,
@@ -44,7 +44,7 @@ pub struct ChunkViews {
 
 impl ChunkViews {
     /// Call before each transaction of the stream. Returns whether the last view's chunk has to precede it.
-    pub fn pass(&mut self, xid: u32, commit_lsn: u64) -> bool {
+    pub(crate) fn pass(&mut self, xid: u32, commit_lsn: u64) -> bool {
         if self.passed.len() >= PASSED_MAX {
             (self.barrier, self.passed) = (None, Vec::new());
         }
@@ -53,12 +53,12 @@ impl ChunkViews {
     }
 
     /// Whether the last view contains no further transaction, once the server has sent everything before `lsn`.
-    pub fn is_reached(&self, lsn: u64) -> bool {
+    pub(crate) fn is_reached(&self, lsn: u64) -> bool {
         lsn >= self.flushed_lsn
     }
 
     /// Begins a transaction for a chunk; `None` if its snapshot would break rule 1.
-    pub async fn open(
+    pub(crate) async fn open(
         &mut self,
         options: &PostgresOptions,
         connection: &mut Connection,
@@ -120,7 +120,7 @@ impl ChunkViews {
     }
 }
 
-pub struct TableView<'a> {
+pub(crate) struct TableView<'a> {
     table: &'a CapturedTable,
     from: String,
     /// The quoted names of the key's columns.

@@ -22,7 +22,7 @@ const LOCKS: &str = "pg_locks WHERE granted AND pid IS DISTINCT FROM pg_backend_
 
 /// Whether statements have run.
 #[must_use]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Done,
     /// There was nothing to do.
     Unneeded,
@@ -32,7 +32,7 @@ pub enum Outcome {
 
 /// Runs statements about publications, in one transaction. Their locks on `tables` hold up migrations and `VACUUM`, but
 /// no reader or writer.
-pub async fn run_beside_writes(
+pub(crate) async fn run_beside_writes(
     connection: &mut Connection,
     statements: &str,
     tables: &[&TableId],
@@ -93,7 +93,7 @@ async fn await_transactions(
 ///
 /// # Errors
 /// [`ConnectError::Config`] for an identity with which PostgreSQL would reject the application's updates.
-pub async fn set_identities(
+pub(crate) async fn set_identities(
     connection: &mut Connection,
     options: &PostgresOptions,
     tables: &[(u32, TableId)],

@@ -8,7 +8,7 @@ use crate::postgres::{Connection, PgError};
 
 /// What migrations have done to the rows of a table since a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LaterMigration {
+pub(crate) enum LaterMigration {
     /// A column was renamed, or was added with values that its default does not give.
     Altered,
     /// A column has got another type.
@@ -16,7 +16,7 @@ pub enum LaterMigration {
 }
 
 /// `None` if changes with these columns still describe their rows.
-pub async fn later_migration(
+pub(crate) async fn later_migration(
     connection: &mut Connection,
     relation: &Relation,
 ) -> Result<Option<LaterMigration>, PgError> {

@@ -12,7 +12,7 @@ use crate::jdbc::quoted;
 use crate::postgres::{Connection, PgError, literal};
 
 /// Precedes the queries. Changes wait meanwhile, and their values are in UTC.
-pub const SETTINGS: &str = "SET LOCAL lock_timeout = '20s'; SET LOCAL TimeZone = 'UTC'; ";
+pub(crate) const SETTINGS: &str = "SET LOCAL lock_timeout = '20s'; SET LOCAL TimeZone = 'UTC'; ";
 
 /// How long a transaction may be in the log before queries see it.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(20);
@@ -21,7 +21,7 @@ const VISIBILITY_WAIT: Duration = Duration::from_secs(20);
 ///
 /// # Errors
 /// [`ConnectError::Unavailable`] if that takes too long.
-pub async fn await_visible(
+pub(crate) async fn await_visible(
     connection: &mut Connection,
     visible: &mut XidSnapshot,
     xid: u32,
@@ -46,7 +46,7 @@ pub async fn await_visible(
 
 /// What follows `FROM` to read a table's own rows, under its present name; `None` if it was dropped. Tables that inherit
 /// from it have topics of their own, while its partitions do not.
-pub async fn own_rows(connection: &mut Connection, table: u32) -> Result<Option<String>, PgError> {
+pub(crate) async fn own_rows(connection: &mut Connection, table: u32) -> Result<Option<String>, PgError> {
     let query = format!(
         "SELECT CASE WHEN relhassubclass AND relkind <> 'p' THEN 'ONLY ' ELSE '' END, nspname, relname \
          FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = {table}"
@@ -59,7 +59,7 @@ pub async fn own_rows(connection: &mut Connection, table: u32) -> Result<Option<
 
 /// What has become of a column in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PresentColumn {
+pub(crate) enum PresentColumn {
     Named(String),
     Dropped,
     /// It may have been dropped or renamed.
@@ -73,7 +73,7 @@ struct LiveColumn {
 }
 
 /// What has become of each of a table's `logged` columns.
-pub async fn present_columns(
+pub(crate) async fn present_columns(
     connection: &mut Connection,
     table: u32,
     logged: &[RelationColumn],
@@ -139,7 +139,7 @@ fn match_columns(logged: &[RelationColumn], catalog: &[Option<LiveColumn>]) -> V
 
 /// The condition for the row with the same values in these columns, each a name and an index. `None` if there are no
 /// columns, or if one has no value.
-pub fn condition<'a>(key: impl Iterator<Item = (&'a str, usize)>, row: &Row) -> Option<String> {
+pub(crate) fn condition<'a>(key: impl Iterator<Item = (&'a str, usize)>, row: &Row) -> Option<String> {
     let equality = |(name, at): (&str, usize)| match row.get(at)? {
         Cell::Text(text) => Some(format!(
             "{} = {}",

@@ -13,7 +13,7 @@ use crate::postgres::text_parser::{TextParser, declared_numeric, oid};
 
 /// The columns of a table.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Columns {
+pub(crate) struct Columns {
     /// The columns that its rows contain.
     pub listed: Vec<Column>,
     /// The names of the generated columns that changes lack, whether they are listed or not.
@@ -24,7 +24,7 @@ pub struct Columns {
 
 impl Columns {
     /// The name and the index of each column of the table's own key; none if its rows lack a part of that.
-    pub fn key(&self) -> impl Iterator<Item = (&str, usize)> {
+    pub(crate) fn key(&self) -> impl Iterator<Item = (&str, usize)> {
         let columns = self.listed.iter().zip(0..);
         let key = columns.filter(|(column, _)| column.key > 0 && !column.key_is_partial);
         key.map(|(column, at)| (column.name.as_str(), at))
@@ -33,7 +33,7 @@ impl Columns {
 
 /// A column, with its data from the catalog.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     /// The type's object id.
     pub type_oid: u32,
@@ -67,7 +67,7 @@ pub struct Column {
 
 impl Column {
     /// The maximum number of characters of its values, if its type says so.
-    pub fn length(&self) -> Option<usize> {
+    pub(crate) fn length(&self) -> Option<usize> {
         if self.type_oid == oid::CHAR {
             return Some(1);
         }
@@ -78,7 +78,7 @@ impl Column {
 
 impl TypeMapping {
     /// A column's schema, and how to read it; `None` for types that Debezium does not support either.
-    pub fn field(&self, column: &Column) -> Option<(Arc<Schema>, TextParser)> {
+    pub(crate) fn field(&self, column: &Column) -> Option<(Arc<Schema>, TextParser)> {
         let known = match column.item_oid {
             0 => self.of_type(column.type_oid, column),
             item_oid => self.of_type(item_oid, column).map(|(items, reading)| {

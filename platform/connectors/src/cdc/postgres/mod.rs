@@ -63,7 +63,7 @@ use crate::postgres::{Address, Connection, Encryption, PgError};
 const IDENTITIES_PAUSE_MIN: Duration = Duration::from_secs(5);
 
 /// A task; each slot has one.
-pub struct PostgresSource {
+pub(crate) struct PostgresSource {
     options: PostgresOptions,
     address: Address,
     phase: TaskPhase,

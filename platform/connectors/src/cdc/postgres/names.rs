@@ -5,7 +5,7 @@ use klamm_connect_runtime::settings::RawConfig;
 
 use crate::cdc::settings as common;
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     common::PATTERNS,
     common::QUEUES,
     NameRule::without_effect(
@@ -75,7 +75,7 @@ pub const NAMES: &[NameRule] = &[
 ];
 
 /// Finds unsupported settings that the tables of settings and names cannot express.
-pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     let text = |name: &str| raw_config.get(name).map_or("", |value| value.trim());
     let mut findings = common::review_masks(raw_config);
     // Without its successor, Debezium ignores such a list and captures everything.

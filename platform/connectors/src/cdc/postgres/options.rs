@@ -21,7 +21,7 @@ use crate::postgres::text_parser::TextParser;
 
 /// The settings, in the form that snapshot and stream need.
 #[derive(Debug)]
-pub struct PostgresOptions {
+pub(crate) struct PostgresOptions {
     pub common: CommonOptions,
     database: Arc<DatabaseInfo>,
     /// `replica.identity.autoset.values`: patterns of tables, each with the end of its `ALTER TABLE`.
@@ -49,7 +49,7 @@ impl AsRef<CommonOptions> for PostgresOptions {
 }
 
 impl PostgresOptions {
-    pub fn from_settings(settings: &Settings) -> Result<PostgresOptions, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<PostgresOptions, ConnectError> {
         let placeholder = placeholder(settings)?;
         let common = CommonOptions::from_settings(settings, "schema")?;
         let is_slot_letter = |letter| matches!(letter, 'a'..='z' | '0'..='9' | '_');
@@ -81,7 +81,7 @@ impl PostgresOptions {
     }
 
     /// See [`CommonOptions::keep_keys`].
-    pub fn keep_keys(&mut self, stored: &SourceOffsets) {
+    pub(crate) fn keep_keys(&mut self, stored: &SourceOffsets) {
         self.common.keep_keys(stored);
         self.database = Arc::new(DatabaseInfo {
             name: self.database.name.clone(),
@@ -91,7 +91,12 @@ impl PostgresOptions {
     }
 
     /// A table with its schemas, under the settings for keys and columns.
-    pub fn table(&self, schema: &str, name: &str, columns: Columns) -> Result<CapturedTable, ConnectError> {
+    pub(crate) fn table(
+        &self,
+        schema: &str,
+        name: &str,
+        columns: Columns,
+    ) -> Result<CapturedTable, ConnectError> {
         let whole = |column: &str| format!("{schema}.{name}.{column}");
         let place = |column: &str| self.common.key_position(&whole(column));
         if self.common.streams_changes
@@ -121,23 +126,23 @@ impl PostgresOptions {
     }
 
     /// Whether the snapshot reads all rows of a table.
-    pub fn snapshots_all_rows(&self, table: &CapturedTable) -> bool {
+    pub(crate) fn snapshots_all_rows(&self, table: &CapturedTable) -> bool {
         self.common.snapshots_all_rows(&table.id())
     }
 
     /// Whether `skipped.operations` leaves out both updates and deletions.
-    pub fn captures_only_inserts(&self) -> bool {
+    pub(crate) fn captures_only_inserts(&self) -> bool {
         self.common.naming.skips("u") && self.common.naming.skips("d")
     }
 
     /// Whether the connector adds tables to this publication.
-    pub fn manages(&self, publication: &Publication) -> bool {
+    pub(crate) fn manages(&self, publication: &Publication) -> bool {
         let is_pair = publication.inserts_id.is_some();
         !publication.is_for_all_tables
             && (self.is_filtered || (self.is_for_all_tables && is_pair) || publication.has_all_inserts)
     }
 
-    pub fn describe_gap(&self, gap: Gap) -> String {
+    pub(crate) fn describe_gap(&self, gap: Gap) -> String {
         let remedy = match gap {
             Gap::NoSlot => format!(
                 "To go on with the slot {}, which is created unless it exists and must not be another connector's, \
@@ -154,7 +159,7 @@ impl PostgresOptions {
         )
     }
 
-    pub fn describe_removed(&self, tables: &[TableId]) -> String {
+    pub(crate) fn describe_removed(&self, tables: &[TableId]) -> String {
         let names: Vec<String> = tables.iter().map(TableId::plain).collect();
         format!(
             "the publication {} was changed, and changes of {} may be missing. To publish and copy these tables again: {}",
@@ -165,11 +170,11 @@ impl PostgresOptions {
     }
 
     /// The partition of offsets for the state of the publication, which is too large for every offset.
-    pub fn publication_partition(&self) -> Json {
+    pub(crate) fn publication_partition(&self) -> Json {
         json!({"server": self.common.naming.prefix, "publication": self.publication})
     }
 
-    pub fn positions(&self, position: &SourceOffset) -> SourceOffsets {
+    pub(crate) fn positions(&self, position: &SourceOffset) -> SourceOffsets {
         let mut positions = SourceOffsets::default();
         positions.set(self.common.partition.clone(), position.to_json());
         positions

@@ -7,7 +7,7 @@ use crate::jdbc::TableId;
 
 /// A table of the database.
 #[derive(Clone, Debug)]
-pub struct CandidateTable {
+pub(crate) struct CandidateTable {
     pub id: u32,
     pub table: TableId,
     pub is_partitioned: bool,
@@ -25,7 +25,10 @@ pub struct CandidateTable {
 ///
 /// # Errors
 /// An included table whose changes would be logged under names that are not included.
-pub fn captured(candidates: &[CandidateTable], via_root: bool) -> Result<Vec<(u32, TableId)>, &TableId> {
+pub(crate) fn captured(
+    candidates: &[CandidateTable],
+    via_root: bool,
+) -> Result<Vec<(u32, TableId)>, &TableId> {
     let ancestors = |is_meant: fn(&CandidateTable) -> bool| -> BTreeSet<u32> {
         let meant = candidates.iter().filter(|candidates| is_meant(candidates));
         meant

@@ -22,7 +22,7 @@ const EPOCH_US: i64 = 946_684_800_000_000;
 
 /// A value in a row.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cell {
+pub(crate) enum Cell {
     Null,
     /// A large value that is stored separately and has not changed: PostgreSQL does not send it.
     Unchanged,
@@ -31,17 +31,17 @@ pub enum Cell {
 }
 
 /// Values in the order of the relation's columns.
-pub type Row = Vec<Cell>;
+pub(crate) type Row = Vec<Cell>;
 
 /// The row that a query has returned.
-pub fn cells(values: Vec<Option<Bytes>>) -> Row {
+pub(crate) fn cells(values: Vec<Option<Bytes>>) -> Row {
     let cell = |value: Option<Bytes>| value.map_or(Cell::Null, Cell::Text);
     values.into_iter().map(cell).collect()
 }
 
 /// The old row in an update or delete.
 #[derive(Clone, Debug, PartialEq)]
-pub enum OldRow {
+pub(crate) enum OldRow {
     /// Not sent: the key is unchanged.
     Same,
     /// Only its key; the other values are NULL.
@@ -52,7 +52,7 @@ pub enum OldRow {
 
 /// A column of a relation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelationColumn {
+pub(crate) struct RelationColumn {
     /// Whether it is part of the replica identity.
     pub identifies: bool,
     pub name: String,
@@ -64,7 +64,7 @@ pub struct RelationColumn {
 
 /// A table, as the following messages refer to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Relation {
+pub(crate) struct Relation {
     /// Its object id.
     pub id: u32,
     pub schema: String,
@@ -76,7 +76,7 @@ pub struct Relation {
 
 /// A message from the server.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Message {
+pub(crate) enum Message {
     /// The beginning of a transaction, sent after its commit.
     Begin {
         /// The position of the commit.
@@ -126,7 +126,7 @@ pub enum Message {
 ///
 /// # Errors
 /// If it is incomplete or unknown.
-pub fn decode(bytes: Bytes) -> Result<Message, String> {
+pub(crate) fn decode(bytes: Bytes) -> Result<Message, String> {
     let kind = bytes.first().copied().unwrap_or(0);
     decode_body(bytes).ok_or_else(|| format!("a message of the kind {:?} is malformed", char::from(kind)))
 }

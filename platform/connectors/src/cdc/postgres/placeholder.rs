@@ -11,7 +11,7 @@ use crate::postgres::text_parser::{Encoding, TextParser};
 ///
 /// Text, bytes, hstore and their arrays, and arrays of integers and UUIDs have Debezium's marks. The other types follow
 /// their pattern: the placeholder itself where the type can hold it, otherwise one element for each of its bytes.
-pub fn unavailable(placeholder: &Bytes, schema: &Schema, reading: &TextParser) -> Value {
+pub(crate) fn unavailable(placeholder: &Bytes, schema: &Schema, reading: &TextParser) -> Value {
     let text = String::from_utf8_lossy(placeholder);
     let each_byte = |element: fn(i8) -> Value| {
         Value::Array(
@@ -71,7 +71,7 @@ fn uuid(name: &[u8]) -> String {
 }
 
 /// Fills a column that is NOT NULL in an old row, of which the server sends only the key.
-pub fn zero(reading: &TextParser) -> Value {
+pub(crate) fn zero(reading: &TextParser) -> Value {
     match reading {
         TextParser::Boolean => Value::Boolean(false),
         TextParser::Int

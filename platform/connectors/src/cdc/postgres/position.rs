@@ -8,7 +8,7 @@ use crate::cdc::snapshot::FinishedTables;
 
 /// The transactions that a snapshot contains: `10:20:10,14,15` are all below 20 except these three.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct XidSnapshot {
+pub(crate) struct XidSnapshot {
     first_running: u64,
     first_unassigned: u64,
     running: Vec<u64>,
@@ -18,7 +18,7 @@ pub struct XidSnapshot {
 
 impl XidSnapshot {
     /// Parses the value of `pg_current_snapshot`.
-    pub fn parse(text: &str, until_lsn: u64) -> Option<XidSnapshot> {
+    pub(crate) fn parse(text: &str, until_lsn: u64) -> Option<XidSnapshot> {
         let mut parts = text.splitn(3, ':');
         let (first_running, first_unassigned) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let running = parts.next()?.split(',').filter(|id| !id.is_empty());
@@ -31,7 +31,7 @@ impl XidSnapshot {
     }
 
     /// The same snapshot on a standby: it contains the transactions that were committed before a position.
-    pub fn replayed_to(self, until_lsn: u64) -> XidSnapshot {
+    pub(crate) fn replayed_to(self, until_lsn: u64) -> XidSnapshot {
         XidSnapshot {
             first_running: self.first_unassigned,
             first_unassigned: self.first_unassigned,
@@ -40,7 +40,7 @@ impl XidSnapshot {
         }
     }
 
-    pub fn to_stored(&self) -> StoredView {
+    pub(crate) fn to_stored(&self) -> StoredView {
         (self.text(), self.until_lsn)
     }
 
@@ -55,12 +55,12 @@ impl XidSnapshot {
     }
 
     /// Whether all transactions up to this id had ended.
-    pub fn is_behind(&self, id: u64) -> bool {
+    pub(crate) fn is_behind(&self, id: u64) -> bool {
         self.first_running > id
     }
 
     /// Whether the snapshot contains a transaction with this commit position.
-    pub fn has_seen(&self, xid: u32, commit_lsn: u64) -> bool {
+    pub(crate) fn has_seen(&self, xid: u32, commit_lsn: u64) -> bool {
         if commit_lsn >= self.until_lsn {
             return false;
         }
@@ -78,7 +78,7 @@ impl XidSnapshot {
 
 /// The position of change data capture. The keys are Debezium's where it has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SourceOffset {
+pub(crate) struct SourceOffset {
     /// The position after the last complete transaction; 0 after a snapshot without a slot.
     pub commit_lsn: u64,
     /// The transaction after it, and how many of its changes were read.
@@ -103,14 +103,14 @@ pub struct SourceOffset {
 
 /// Identifies a write-ahead log. A standby has the system of its primary, and a new timeline once it is promoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalIdentity {
+pub(crate) struct WalIdentity {
     pub system: String,
     pub timeline: u64,
 }
 
 impl SourceOffset {
     /// Parses a stored offset, including Debezium's.
-    pub fn from_json(offset: &Json) -> Option<SourceOffset> {
+    pub(crate) fn from_json(offset: &Json) -> Option<SourceOffset> {
         let number = |name: &str| offset[name].as_u64();
         let in_snapshot = offset["snapshot_completed"].as_bool() == Some(false)
             || (!offset["snapshot"].is_null() && offset["last_snapshot_record"].as_bool() != Some(true));
@@ -144,12 +144,12 @@ impl SourceOffset {
     /// Once this position is committed, the server may delete its log up to here.
     ///
     /// Invariant: the task never confirms more. A slot that is further was moved or created again, and skips changes.
-    pub fn confirmable_lsn(&self) -> u64 {
+    pub(crate) fn confirmable_lsn(&self) -> u64 {
         self.commit_lsn.max(self.idle_lsn)
     }
 
     /// The offset to store.
-    pub fn to_json(&self) -> Json {
+    pub(crate) fn to_json(&self) -> Json {
         let mut offset =
             json!({"lsn": self.commit_lsn, "lsn_commit": self.commit_lsn, "lsn_proc": self.commit_lsn});
         if let Some((xid, changes)) = self.begun {

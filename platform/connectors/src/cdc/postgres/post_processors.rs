@@ -7,7 +7,7 @@ use klamm_connect_runtime::{ConnectError, names};
 
 use crate::cdc::options::patterns;
 
-pub const CLASS: &str = "io.debezium.processors.reselect.ReselectColumnsPostProcessor";
+pub(crate) const CLASS: &str = "io.debezium.processors.reselect.ReselectColumnsPostProcessor";
 
 const INCLUDED: &str = "reselect.columns.include.list";
 const EXCLUDED: &str = "reselect.columns.exclude.list";
@@ -55,7 +55,7 @@ const NAMES: &[NameRule] = &[NameRule::without_effect(
 
 /// The settings of one processor.
 #[derive(Debug)]
-pub struct ReselectOptions {
+pub(crate) struct ReselectOptions {
     included: RegexList,
     excluded: RegexList,
     pub unavailable_values: bool,
@@ -69,7 +69,7 @@ impl ReselectOptions {
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid setting.
-    pub fn from_config(raw_config: &RawConfig) -> Result<Vec<ReselectOptions>, ConnectError> {
+    pub(crate) fn from_config(raw_config: &RawConfig) -> Result<Vec<ReselectOptions>, ConnectError> {
         let mut all = Vec::new();
         // A stored connector runs without a processor that is refused.
         for (prefix, own) in processors(raw_config).filter(|(_, own)| is_reselect(own)) {
@@ -91,7 +91,7 @@ impl ReselectOptions {
     }
 
     /// Whether the lists choose `SCHEMA.TABLE:COLUMN`. As in Debezium, an include list overrules an exclude list.
-    pub fn selects(&self, column: &str) -> bool {
+    pub(crate) fn selects(&self, column: &str) -> bool {
         match self.included.is_empty() {
             true => !self.excluded.is_match(column),
             false => self.included.is_match(column),
@@ -100,7 +100,7 @@ impl ReselectOptions {
 }
 
 /// A finding for each setting of a processor, also for the supported ones: no table has their names.
-pub fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
+pub(crate) fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     let mut findings = Vec::new();
     for (prefix, own) in processors(raw_config) {
         if !is_reselect(&own) {

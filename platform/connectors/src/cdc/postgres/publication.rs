@@ -19,17 +19,17 @@ use crate::jdbc::{TableId, quoted};
 use crate::postgres::{Connection, PgError, literal};
 
 /// The comment on both publications of a pair. The connector removes tables only from a publication that has it.
-pub const COMMENT: &str = "Managed by Klamm";
+pub(crate) const COMMENT: &str = "Managed by Klamm";
 
 /// A statement locks each of its tables, and the server has room for a few thousand locks.
 const TABLES_PER_TRANSACTION: usize = 500;
 
 /// The first `server_version_num` that can publish generated columns, and that checks replica identities for them.
-pub const GENERATED_VERSION_MIN: u32 = 180_000;
+pub(crate) const GENERATED_VERSION_MIN: u32 = 180_000;
 
 /// Why PostgreSQL would reject a table's updates and deletions if they were published.
 #[derive(Clone, Debug, Default)]
-pub struct IdentityFault {
+pub(crate) struct IdentityFault {
     /// The quoted name of the table, or of its partition with the fault.
     pub table: String,
     /// The generated column that the identity has and the publication lacks; `None` if there is no identity.
@@ -41,7 +41,7 @@ pub struct IdentityFault {
 
 impl IdentityFault {
     /// The cause and the statement that removes it.
-    pub fn describe(&self, publication: &str) -> String {
+    pub(crate) fn describe(&self, publication: &str) -> String {
         let table = &self.table;
         match &self.generated {
             None => format!(
@@ -62,7 +62,7 @@ impl IdentityFault {
 }
 
 /// The name of the inserts publication. PostgreSQL cuts names off after 63 bytes.
-pub fn inserts_name(main: &str) -> String {
+pub(crate) fn inserts_name(main: &str) -> String {
     match main.len() {
         ..=55 => format!("{main}_inserts"),
         _ => format!("klamm_{}_inserts", digest(main)),
@@ -71,7 +71,7 @@ pub fn inserts_name(main: &str) -> String {
 
 /// The faults of all tables under a publication, or under the one that the connector would create. A partitioned table
 /// has those of its partitions.
-pub async fn identity_faults(
+pub(crate) async fn identity_faults(
     connection: &mut Connection,
     publication: &str,
 ) -> Result<BTreeMap<u32, IdentityFault>, PgError> {
@@ -114,7 +114,7 @@ pub async fn identity_faults(
 ///
 /// # Errors
 /// [`ConnectError::Config`] with the command that fixes it, [`ConnectError::Unavailable`] while a table is locked.
-pub async fn prepare(
+pub(crate) async fn prepare(
     connection: &mut Connection,
     options: &PostgresOptions,
     tables: &[(u32, TableId)],
@@ -249,7 +249,7 @@ fn with_advice(error: PgError, statements: &str) -> ConnectError {
 
 /// Puts each captured table into the publication that it belongs in. A pair's main publication also loses every other
 /// table that has a fault.
-pub async fn update(
+pub(crate) async fn update(
     connection: &mut Connection,
     options: &PostgresOptions,
     current: &Publication,
@@ -392,7 +392,7 @@ impl TableMove {
 }
 
 /// The command that adds tables to a publication.
-pub fn addition(publication: &str, tables: &[&TableId]) -> String {
+pub(crate) fn addition(publication: &str, tables: &[&TableId]) -> String {
     format!(
         "ALTER PUBLICATION {} ADD TABLE {}",
         quoted(publication),

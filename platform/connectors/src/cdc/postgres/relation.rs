@@ -10,7 +10,7 @@ use super::pgoutput::{Cell, Message, OldRow, Relation, Row};
 use crate::postgres::text_parser::TextParser;
 
 /// Gives the columns the key that their table had at the time of `relation`. `earlier` is the table's previous form.
-pub fn set_key(columns: &mut Columns, relation: &Relation, earlier: Option<&Columns>) {
+pub(crate) fn set_key(columns: &mut Columns, relation: &Relation, earlier: Option<&Columns>) {
     let keyed: Vec<bool> = columns.listed.iter().map(|column| column.key > 0).collect();
     let flagged: Vec<bool> = relation.columns.iter().map(|column| column.identifies).collect();
     let count = keyed.iter().filter(|is_key| **is_key).count();
@@ -47,7 +47,7 @@ pub fn set_key(columns: &mut Columns, relation: &Relation, earlier: Option<&Colu
 }
 
 /// The table of a change, and those of its rows that have all columns.
-pub fn full_rows(change: &Message) -> Option<(u32, impl Iterator<Item = &Row>)> {
+pub(crate) fn full_rows(change: &Message) -> Option<(u32, impl Iterator<Item = &Row>)> {
     let (relation, before, row) = match change {
         Message::Insert { relation, row } => (relation, None, Some(row)),
         Message::Update {
@@ -66,7 +66,7 @@ pub fn full_rows(change: &Message) -> Option<(u32, impl Iterator<Item = &Row>)> 
 }
 
 /// Whether the columns' schemas can hold each value of a row.
-pub fn fits(columns: &Columns, row: &Row) -> bool {
+pub(crate) fn fits(columns: &Columns, row: &Row) -> bool {
     columns.listed.iter().zip(row).all(|(column, cell)| match cell {
         Cell::Null => !column.required,
         cell => column.labels.is_empty() || unknown_labels(column, cell).is_empty(),
@@ -75,7 +75,7 @@ pub fn fits(columns: &Columns, row: &Row) -> bool {
 
 /// Widens the columns so that they can hold the values of a row. `present` are the same columns with the enum labels
 /// that the catalog currently has.
-pub fn widen(columns: &mut Columns, present: &Columns, row: &Row) {
+pub(crate) fn widen(columns: &mut Columns, present: &Columns, row: &Row) {
     for ((column, present), cell) in columns.listed.iter_mut().zip(&present.listed).zip(row) {
         column.required &= *cell != Cell::Null;
         if column.labels.is_empty() {

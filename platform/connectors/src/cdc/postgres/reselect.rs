@@ -97,7 +97,7 @@ struct IncompleteRecord {
 
 /// Completes the changes of a stream, and finds the records that keep a placeholder.
 #[derive(Default)]
-pub struct Reselection {
+pub(crate) struct Reselection {
     plans: BTreeMap<u32, TablePlan>,
     visible: XidSnapshot,
     /// Why the current change could not be completed.
@@ -112,7 +112,7 @@ pub struct Reselection {
 
 impl Reselection {
     /// Call when a table has got another form.
-    pub fn set_table(
+    pub(crate) fn set_table(
         &mut self,
         processors: &[ReselectOptions],
         table: &CapturedTable,
@@ -135,7 +135,7 @@ impl Reselection {
     }
 
     /// Puts the values that a change of the transaction `xid` lacks into it.
-    pub async fn complete(
+    pub(crate) async fn complete(
         &mut self,
         connection: &mut Connection,
         table: &CapturedTable,
@@ -204,7 +204,7 @@ impl Reselection {
     }
 
     /// Call after [`Reselection::complete`], once the records of the change are those from the index `first` on.
-    pub fn follow(
+    pub(crate) fn follow(
         &mut self,
         table: &CapturedTable,
         change: &Message,
@@ -297,11 +297,11 @@ impl Reselection {
     }
 
     /// Whether a later change may still complete a record of this poll.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.incomplete.iter().any(|record| record.condition.is_some())
     }
 
-    pub fn take_bytes(&mut self) -> usize {
+    pub(crate) fn take_bytes(&mut self) -> usize {
         std::mem::take(&mut self.bytes)
     }
 
@@ -309,7 +309,7 @@ impl Reselection {
     ///
     /// # Errors
     /// [`ConnectError::Refused`] for such a record with `reselect.error.handling.mode=fail`.
-    pub fn end_poll(&mut self) -> Result<BTreeMap<u32, String>, ConnectError> {
+    pub(crate) fn end_poll(&mut self) -> Result<BTreeMap<u32, String>, ConnectError> {
         for record in self.incomplete.drain(..) {
             if let Some(failure) = record.fatal {
                 return Err(fatal(&failure));

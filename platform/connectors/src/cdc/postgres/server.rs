@@ -38,13 +38,16 @@ const COLUMNS_MAX: usize = 40_000;
 const VERSION_MIN: u32 = 130_000;
 
 /// PostgreSQL's own objects have lower ids.
-pub const FIRST_USER_ID: u32 = 16384;
+pub(crate) const FIRST_USER_ID: u32 = 16384;
 
 /// How often opening a view is tried on a standby whose replay never pauses.
 const VIEW_TRIES: u32 = 50;
 
 /// Rejects a server that is too old.
-pub async fn check_version(connection: &mut Connection, address: &Address) -> Result<(), ConnectError> {
+pub(crate) async fn check_version(
+    connection: &mut Connection,
+    address: &Address,
+) -> Result<(), ConnectError> {
     match version(connection).await? {
         VERSION_MIN.. => Ok(()),
         version => Err(ConnectError::Config(format!(
@@ -57,7 +60,7 @@ pub async fn check_version(connection: &mut Connection, address: &Address) -> Re
 }
 
 /// The server's `server_version_num`.
-pub async fn version(connection: &mut Connection) -> Result<u32, PgError> {
+pub(crate) async fn version(connection: &mut Connection) -> Result<u32, PgError> {
     number(connection, "current_setting('server_version_num')").await
 }
 
@@ -65,7 +68,7 @@ pub async fn version(connection: &mut Connection) -> Result<u32, PgError> {
 ///
 /// # Errors
 /// [`ConnectError::Config`] for a partitioned table whose changes would not be captured.
-pub async fn tables(
+pub(crate) async fn tables(
     connection: &mut Connection,
     options: &PostgresOptions,
 ) -> Result<Vec<(u32, TableId)>, ConnectError> {
@@ -113,7 +116,7 @@ pub async fn tables(
 
 /// Selects which columns of a table to describe.
 #[derive(Clone, Copy)]
-pub enum ColumnSelection<'a> {
+pub(crate) enum ColumnSelection<'a> {
     /// As in Debezium, the initial snapshot has generated columns too.
     All,
     /// The columns that changes contain. Only PostgreSQL 18 and newer can publish generated columns.
@@ -124,7 +127,7 @@ pub enum ColumnSelection<'a> {
 
 /// The columns of a table. Domains are replaced by their base types. The key is the primary key, or else a unique index
 /// on plain columns of all rows: the replica identity, or the first by name.
-pub async fn columns(
+pub(crate) async fn columns(
     connection: &mut Connection,
     table: u32,
     publication: &str,
@@ -236,7 +239,7 @@ pub async fn columns(
 
 /// The type by which to read the values of a type in the log: itself if it still exists, else the type that has its
 /// name now, else text. `schema` and `name` are the log's.
-pub async fn present_type(
+pub(crate) async fn present_type(
     connection: &mut Connection,
     id: u32,
     schema: &str,
@@ -260,7 +263,7 @@ pub async fn present_type(
 }
 
 /// Refuses a table of which the role sees only some rows. The log has the changes of all of them.
-pub async fn check_all_rows_visible(
+pub(crate) async fn check_all_rows_visible(
     connection: &mut Connection,
     id: u32,
     table: &TableId,
@@ -277,7 +280,11 @@ pub async fn check_all_rows_visible(
 
 /// Whether a table has been rewritten, emptied or replaced since the view of the open transaction was taken. It may then
 /// look empty in that view.
-pub async fn is_rewritten(connection: &mut Connection, id: u32, table: &TableId) -> Result<bool, PgError> {
+pub(crate) async fn is_rewritten(
+    connection: &mut Connection,
+    id: u32,
+    table: &TableId,
+) -> Result<bool, PgError> {
     // The rows of `pg_class` come from the transaction's view, while these functions return the current state.
     let differs = format!(
         "(to_regclass({})::oid IS DISTINCT FROM {id} OR EXISTS (SELECT FROM pg_class WHERE relfilenode <> 0 \
@@ -301,7 +308,7 @@ fn base_type(kind: &str, modifier: &str) -> String {
 /// column in its order, and its type and collation.
 ///
 /// The key's values get into the offsets, so an index with a column that `captured` hides counts as none.
-pub async fn chunk_key(
+pub(crate) async fn chunk_key(
     connection: &mut Connection,
     table: u32,
     captured: &CapturedTable,
@@ -327,13 +334,13 @@ pub async fn chunk_key(
 }
 
 /// The expression for an array of object ids.
-pub fn id_array<'a>(ids: impl IntoIterator<Item = &'a u32>) -> String {
+pub(crate) fn id_array<'a>(ids: impl IntoIterator<Item = &'a u32>) -> String {
     let ids = Vec::from_iter(ids.into_iter().map(u32::to_string));
     format!("'{{{}}}'::oid[]", ids.join(","))
 }
 
 /// The value of an expression.
-pub async fn number<N: FromStr>(connection: &mut Connection, expression: &str) -> Result<N, PgError> {
+pub(crate) async fn number<N: FromStr>(connection: &mut Connection, expression: &str) -> Result<N, PgError> {
     let rows = connection.rows(&format!("SELECT {expression}")).await?;
     let number = rows.first().and_then(|row| row.text(0).parse().ok());
     number.ok_or_else(|| PgError::Unsupported(format!("{expression} gives no number")))
@@ -344,7 +351,7 @@ pub async fn number<N: FromStr>(connection: &mut Connection, expression: &str) -
 /// A standby does not tell which transactions were open for a snapshot. But it shows commits in the order of its log,
 /// so the position of its replay tells what is visible, if that has not moved meanwhile. If it never rests, the earlier
 /// position counts: a change may then follow a snapshot that has it already, but none is missed.
-pub async fn begin_view(connection: &mut Connection, begin: &str) -> Result<XidSnapshot, PgError> {
+pub(crate) async fn begin_view(connection: &mut Connection, begin: &str) -> Result<XidSnapshot, PgError> {
     let mut tries = 0;
     loop {
         let before = connection.rows(&format!("SELECT {REPLAYED}")).await?;
@@ -365,13 +372,13 @@ pub async fn begin_view(connection: &mut Connection, begin: &str) -> Result<XidS
 }
 
 /// The end of the log, durable or not.
-pub async fn end_lsn(connection: &mut Connection) -> Result<u64, PgError> {
+pub(crate) async fn end_lsn(connection: &mut Connection) -> Result<u64, PgError> {
     let end = format!("coalesce({REPLAYED}, pg_current_wal_insert_lsn() - '0/0'::pg_lsn)");
     number(connection, &end).await
 }
 
 /// A position before each change that a slot can still send.
-pub async fn lsn_before_slot(connection: &mut Connection, slot: &str) -> Result<u64, PgError> {
+pub(crate) async fn lsn_before_slot(connection: &mut Connection, slot: &str) -> Result<u64, PgError> {
     let restart = format!(
         "coalesce((SELECT restart_lsn - '0/0'::pg_lsn FROM pg_replication_slots WHERE slot_name = {}), 0)",
         literal(slot)
@@ -381,7 +388,7 @@ pub async fn lsn_before_slot(connection: &mut Connection, slot: &str) -> Result<
 
 /// A position before each change of the transactions that take their ids from now on. A standby cannot wait for the
 /// others, so there it is before their changes too.
-pub async fn lsn_before_new_writers(connection: &mut Connection, slot: &str) -> Result<u64, PgError> {
+pub(crate) async fn lsn_before_new_writers(connection: &mut Connection, slot: &str) -> Result<u64, PgError> {
     match number::<u8>(connection, "pg_is_in_recovery()::int").await? {
         0 => Ok(end_lsn(connection).await?.saturating_sub(1)),
         _ => lsn_before_slot(connection, slot).await,
@@ -389,7 +396,7 @@ pub async fn lsn_before_new_writers(connection: &mut Connection, slot: &str) -> 
 }
 
 /// How long the server lets a replication stay silent: `wal_sender_timeout`, in milliseconds.
-pub async fn sender_timeout_ms(connection: &mut Connection) -> Result<u64, PgError> {
+pub(crate) async fn sender_timeout_ms(connection: &mut Connection) -> Result<u64, PgError> {
     number(
         connection,
         "setting FROM pg_settings WHERE name = 'wal_sender_timeout'",
@@ -398,13 +405,13 @@ pub async fn sender_timeout_ms(connection: &mut Connection) -> Result<u64, PgErr
 }
 
 /// The end of the durable log, as far as a replication reads it.
-pub async fn flushed_lsn(connection: &mut Connection) -> Result<u64, PgError> {
+pub(crate) async fn flushed_lsn(connection: &mut Connection) -> Result<u64, PgError> {
     let end = format!("coalesce({REPLAYED}, pg_current_wal_flush_lsn() - '0/0'::pg_lsn)");
     number(connection, &end).await
 }
 
 /// Takes an id for a transaction of its own. On a standby, there is none, and this is 0.
-pub async fn next_xid(connection: &mut Connection) -> Result<u64, PgError> {
+pub(crate) async fn next_xid(connection: &mut Connection) -> Result<u64, PgError> {
     number(
         connection,
         "CASE WHEN pg_is_in_recovery() THEN 0 ELSE txid_current() END",
@@ -413,7 +420,7 @@ pub async fn next_xid(connection: &mut Connection) -> Result<u64, PgError> {
 }
 
 /// Asks the server which log it has.
-pub async fn history(address: &Address) -> Result<WalHistory, PgError> {
+pub(crate) async fn history(address: &Address) -> Result<WalHistory, PgError> {
     let end = |timeline: &str, lsn: &str| {
         let (high, low) = lsn.split_once('/')?;
         let lsn = (u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?;
@@ -443,7 +450,7 @@ pub async fn history(address: &Address) -> Result<WalHistory, PgError> {
 }
 
 /// The publication together with its inserts publication, restricted to these tables.
-pub async fn publication(
+pub(crate) async fn publication(
     connection: &mut Connection,
     name: &str,
     tables: &[(u32, TableId)],
@@ -556,7 +563,7 @@ async fn column_history(connection: &mut Connection, tables: &[u32]) -> Result<C
 }
 
 /// The columns of these tables in order, with the dropped ones; none if there are too many.
-pub async fn catalog_columns(
+pub(crate) async fn catalog_columns(
     connection: &mut Connection,
     tables: &[u32],
 ) -> Result<Vec<CatalogColumn>, PgError> {
@@ -595,7 +602,7 @@ pub async fn catalog_columns(
 
 /// The condition for the rows that a table with a primary key had at its last rewrite; `None` if there was none. `SET LOGGED`
 /// is one, as are `TRUNCATE` and some migrations. Each builds the key's index again.
-pub async fn rewritten_rows(connection: &mut Connection, id: u32) -> Result<Option<String>, PgError> {
+pub(crate) async fn rewritten_rows(connection: &mut Connection, id: u32) -> Result<Option<String>, PgError> {
     let query = format!(
         "SELECT x.xmin, x.cmin FROM pg_class c JOIN pg_index ON indrelid = c.oid AND indisprimary \
          JOIN pg_class x ON x.oid = indexrelid WHERE c.oid = {id} AND c.relfilenode NOT IN (0, c.oid)"
@@ -607,7 +614,7 @@ pub async fn rewritten_rows(connection: &mut Connection, id: u32) -> Result<Opti
 }
 
 /// Whether a publication has had a table's updates and deletions since the table was created.
-pub async fn has_changes_from_creation(
+pub(crate) async fn has_changes_from_creation(
     connection: &mut Connection,
     publication: Option<u32>,
     table: u32,
@@ -621,7 +628,7 @@ pub async fn has_changes_from_creation(
 }
 
 /// Whether a table has a primary key, or an index as its replica identity.
-pub async fn has_key(connection: &mut Connection, table: u32) -> Result<bool, PgError> {
+pub(crate) async fn has_key(connection: &mut Connection, table: u32) -> Result<bool, PgError> {
     let count =
         format!("count(*) FROM pg_index WHERE indrelid = {table} AND (indisprimary OR indisreplident)");
     Ok(number::<u8>(connection, &count).await? != 0)
@@ -629,7 +636,10 @@ pub async fn has_key(connection: &mut Connection, table: u32) -> Result<bool, Pg
 
 /// The condition for the rows of a partition; `None` if it was created as a partition. `ATTACH PARTITION` updates the
 /// catalog's row of each column, so that none is as old as that of the system column `ctid`.
-pub async fn attached_rows(connection: &mut Connection, partition: u32) -> Result<Option<String>, PgError> {
+pub(crate) async fn attached_rows(
+    connection: &mut Connection,
+    partition: u32,
+) -> Result<Option<String>, PgError> {
     let query = format!(
         "SELECT coalesce(pg_get_partition_constraintdef(s.attrelid), 'true') FROM pg_attribute s \
          WHERE s.attrelid = {partition} AND s.attname = 'ctid' AND NOT EXISTS (SELECT FROM pg_attribute c \
@@ -639,7 +649,7 @@ pub async fn attached_rows(connection: &mut Connection, partition: u32) -> Resul
 }
 
 /// The transactions that the next queries see.
-pub async fn visible(connection: &mut Connection) -> Result<XidSnapshot, PgError> {
+pub(crate) async fn visible(connection: &mut Connection) -> Result<XidSnapshot, PgError> {
     number::<String>(connection, "pg_current_snapshot()")
         .await
         .map(|seen| XidSnapshot::parse(&seen, u64::MAX).unwrap_or_default())
@@ -649,7 +659,7 @@ pub async fn visible(connection: &mut Connection) -> Result<XidSnapshot, PgError
 ///
 /// # Errors
 /// [`ConnectError::Config`] with the necessary setting.
-pub async fn check_log(connection: &mut Connection) -> Result<(), ConnectError> {
+pub(crate) async fn check_log(connection: &mut Connection) -> Result<(), ConnectError> {
     let rows = connection.rows("SHOW wal_level").await?;
     match rows.first().map(|row| row.text(0)) {
         Some(level) if level == "logical" => Ok(()),
@@ -665,7 +675,7 @@ pub async fn check_log(connection: &mut Connection) -> Result<(), ConnectError> 
 ///
 /// # Errors
 /// [`ConnectError::Unavailable`] while another process uses it, [`ConnectError::Config`] if it is of another kind.
-pub async fn find_slot(connection: &mut Connection, name: &str) -> Result<SlotState, ConnectError> {
+pub(crate) async fn find_slot(connection: &mut Connection, name: &str) -> Result<SlotState, ConnectError> {
     let rows = connection
         .rows(&format!(
             "SELECT plugin, database = current_database(), active_pid, wal_status, \
@@ -705,7 +715,7 @@ pub async fn find_slot(connection: &mut Connection, name: &str) -> Result<SlotSt
 ///
 /// # Errors
 /// Those of the server.
-pub async fn create_slot(
+pub(crate) async fn create_slot(
     connection: &mut Connection,
     name: &str,
     failover: bool,
@@ -735,7 +745,7 @@ pub async fn create_slot(
 ///
 /// # Errors
 /// Those of the server.
-pub async fn drop_slot(connection: &mut Connection, name: &str) -> Result<(), ConnectError> {
+pub(crate) async fn drop_slot(connection: &mut Connection, name: &str) -> Result<(), ConnectError> {
     Ok(connection
         .run(&format!("SELECT pg_drop_replication_slot({})", literal(name)))
         .await?)

@@ -4,7 +4,7 @@ use klamm_connect_runtime::settings::{Setting, Type};
 
 use crate::cdc::settings as common;
 
-pub const SOURCE: &[Setting] = &[
+pub(crate) const SOURCE: &[Setting] = &[
     Setting::required("database.hostname", Type::Text, "Where PostgreSQL is."),
     Setting::new("database.port", Type::Number, "5432", "Its port.").at_least(1),
     Setting::required(

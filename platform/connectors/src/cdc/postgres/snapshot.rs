@@ -31,7 +31,7 @@ const TIMEOUTS: &str = "SELECT name FROM pg_settings WHERE name IN ('statement_t
 const WRITERS_WAIT: Duration = Duration::from_secs(10);
 
 /// Reads one table after the other, in one transaction with a fixed view of the data.
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     connection: Connection,
     copy: snapshot::Snapshot<TableReader>,
     /// Where to continue in the log afterwards.
@@ -40,7 +40,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Begins the transaction, which fixes the view.
-    pub async fn begin(
+    pub(crate) async fn begin(
         options: &PostgresOptions,
         mut connection: Connection,
         tables: &[(u32, TableId)],
@@ -126,12 +126,12 @@ impl Snapshot {
         })
     }
 
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         self.position.keyless.warning()
     }
 
     /// The next rows; with the last ones, the position to continue at in the log.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &PostgresOptions,
     ) -> Result<(PollResult, Option<SourceOffset>), ConnectError> {

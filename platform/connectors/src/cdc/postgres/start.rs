@@ -22,7 +22,7 @@ use crate::jdbc::TableId;
 use crate::postgres::{Address, Connection};
 
 /// Where a task starts.
-pub struct StartState {
+pub(crate) struct StartState {
     pub position: SourceOffset,
     /// Whether the position continues a committed one.
     pub is_resumed: bool,
@@ -34,7 +34,7 @@ pub struct StartState {
 }
 
 /// Prepares publication and slot, and applies the waiting signals.
-pub async fn prepare(
+pub(crate) async fn prepare(
     settings: &Settings,
     options: &PostgresOptions,
     address: &Address,
@@ -254,7 +254,7 @@ fn clear_copied(publication: &mut Publication, tables: &[(u32, TableId)], progre
     publication.placeholders.retain(|id, _| !is_copied(id));
 }
 
-pub fn tables_changed_error() -> ConnectError {
+pub(crate) fn tables_changed_error() -> ConnectError {
     ConnectError::Unavailable("a migration has changed the tables while the task started".to_owned())
 }
 
@@ -297,7 +297,7 @@ async fn apply(
 }
 
 /// The result of [`check_publication`].
-pub struct PublicationCheck {
+pub(crate) struct PublicationCheck {
     pub publication: Publication,
     /// The captured tables.
     pub tables: Vec<(u32, TableId)>,
@@ -310,7 +310,7 @@ pub struct PublicationCheck {
 /// Checks the publication while a task runs. New tables are added to a publication that the connector manages, and to
 /// `progress`. The misnamed changes that it has handled are removed from `strays`. While a migration is in the way, the
 /// result is the state `before`.
-pub async fn check_publication(
+pub(crate) async fn check_publication(
     options: &PostgresOptions,
     connection: &mut Connection,
     before: &Publication,

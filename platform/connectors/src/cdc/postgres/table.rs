@@ -21,7 +21,7 @@ use crate::postgres::text_parser::{TextParser, TimeUnit, amount, oid};
 
 /// What all tables of a connector share.
 #[derive(Debug, Default)]
-pub struct DatabaseInfo {
+pub(crate) struct DatabaseInfo {
     pub name: String,
     pub naming: Arc<EnvelopeOptions>,
     /// `unavailable.value.placeholder`: replaces a large value that did not change.
@@ -103,7 +103,7 @@ impl ColumnField {
 
 /// The origin of a change.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SourceInfo {
+pub(crate) struct SourceInfo {
     /// `None` for a change; otherwise the row's position in the snapshot.
     pub snapshot: Option<&'static str>,
     /// When it was committed, in microseconds since 1970.
@@ -122,7 +122,7 @@ pub struct SourceInfo {
 
 impl SourceInfo {
     /// As in Debezium, only the part before the colon is the same for the whole transaction.
-    pub fn transaction(&self) -> Transaction {
+    pub(crate) fn transaction(&self) -> Transaction {
         Transaction {
             id: format!("{}:{}", self.xid.unwrap_or(0), self.lsn).into(),
             committed_us: self.committed_us,
@@ -132,7 +132,7 @@ impl SourceInfo {
 
 /// A table, with its precomputed schemas.
 #[derive(Debug)]
-pub struct CapturedTable {
+pub(crate) struct CapturedTable {
     pub schema: String,
     pub name: String,
     columns: Vec<Column>,
@@ -147,7 +147,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if two columns would share a field.
-    pub fn new(
+    pub(crate) fn new(
         database: &Arc<DatabaseInfo>,
         schema: &str,
         name: &str,
@@ -214,7 +214,7 @@ impl CapturedTable {
     }
 
     /// How its columns differ from those of an earlier form, in words.
-    pub fn changes_since(&self, before: &CapturedTable) -> Vec<String> {
+    pub(crate) fn changes_since(&self, before: &CapturedTable) -> Vec<String> {
         let mut changes = Vec::new();
         for column in &self.columns {
             let Column { name, type_name, .. } = column;
@@ -239,7 +239,7 @@ impl CapturedTable {
     }
 
     /// Whether this column is excluded or masked in all records.
-    pub fn hides(&self, name: &str) -> bool {
+    pub(crate) fn hides(&self, name: &str) -> bool {
         let is_shown = |column: &Column| column.key > 0 || (!column.is_excluded && column.mask.is_none());
         !self
             .columns
@@ -247,7 +247,7 @@ impl CapturedTable {
             .any(|column| column.name == name && is_shown(column))
     }
 
-    pub fn id(&self) -> TableId {
+    pub(crate) fn id(&self) -> TableId {
         TableId {
             schema: self.schema.clone(),
             name: self.name.clone(),
@@ -255,12 +255,12 @@ impl CapturedTable {
     }
 
     /// The indexes of the columns in the records' keys.
-    pub fn key_columns(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn key_columns(&self) -> impl Iterator<Item = usize> {
         self.key.iter().map(|part| part.at)
     }
 
     /// The indexes of the columns whose values the records' values depend on.
-    pub fn shown_columns(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn shown_columns(&self) -> impl Iterator<Item = usize> {
         let shown = self
             .row
             .iter()
@@ -269,7 +269,7 @@ impl CapturedTable {
     }
 
     /// The first column that gets the placeholder in the record of a row.
-    pub fn first_unavailable(&self, row: &Row) -> Option<&str> {
+    pub(crate) fn first_unavailable(&self, row: &Row) -> Option<&str> {
         let at = self
             .shown_columns()
             .find(|at| row.get(*at) == Some(&Cell::Unchanged))?;
@@ -277,7 +277,7 @@ impl CapturedTable {
     }
 
     /// Whether a value that was read later fits the column's field.
-    pub fn can_hold(&self, at: usize, cell: &Cell) -> bool {
+    pub(crate) fn can_hold(&self, at: usize, cell: &Cell) -> bool {
         let column = &self.columns[at];
         let mut fields = self.row.iter().filter(|part| part.at == at);
         match cell {
@@ -291,7 +291,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// As [`CapturedTable::read`].
-    pub fn replace_row(&self, record: &mut Record, row: &Row) -> Result<(), ConnectError> {
+    pub(crate) fn replace_row(&self, record: &mut Record, row: &Row) -> Result<(), ConnectError> {
         if let Some(after) = envelope::after(record) {
             *after = self.row(row, None)?;
         }
@@ -299,7 +299,7 @@ impl CapturedTable {
     }
 
     /// The columns for a query. Those that no record has are not read, so they need no privilege.
-    pub fn column_list(&self) -> String {
+    pub(crate) fn column_list(&self) -> String {
         let mut names = vec!["NULL".to_owned(); self.columns.len()];
         for part in self.key.iter().chain(&self.row) {
             names[part.at] = crate::jdbc::quoted(&self.columns[part.at].name);
@@ -308,7 +308,7 @@ impl CapturedTable {
     }
 
     /// The columns of [`CapturedTable::column_list`].
-    pub fn selected(&self) -> Vec<SelectedColumn> {
+    pub(crate) fn selected(&self) -> Vec<SelectedColumn> {
         let required = self.row.iter().filter(|part| !part.schema.optional);
         let needed = self.key.iter().chain(required).map(|part| part.at);
         SelectedColumn::all(self.columns.iter().map(|column| &*column.name), needed)
@@ -318,7 +318,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// [`ConnectError::Record`] for a value that does not fit its schema.
-    pub fn read(&self, row: &Row, origin: &SourceInfo) -> Result<Record, ConnectError> {
+    pub(crate) fn read(&self, row: &Row, origin: &SourceInfo) -> Result<Record, ConnectError> {
         let after = self.row(row, None)?;
         Ok(self
             .envelope
@@ -329,7 +329,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// As [`CapturedTable::read`].
-    pub fn insert(
+    pub(crate) fn insert(
         &self,
         row: &Row,
         origin: &SourceInfo,
@@ -348,7 +348,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// As [`CapturedTable::read`].
-    pub fn update(
+    pub(crate) fn update(
         &self,
         before: &OldRow,
         row: &Row,
@@ -374,7 +374,7 @@ impl CapturedTable {
     ///
     /// # Errors
     /// As [`CapturedTable::read`].
-    pub fn delete(
+    pub(crate) fn delete(
         &self,
         before: &OldRow,
         origin: &SourceInfo,
@@ -390,12 +390,12 @@ impl CapturedTable {
     }
 
     /// The table was emptied.
-    pub fn truncate(&self, origin: &SourceInfo) -> Record {
+    pub(crate) fn truncate(&self, origin: &SourceInfo) -> Record {
         self.envelope.truncate(self.stamp(origin))
     }
 
     /// Whether every record has a key.
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         self.envelope.has_keys(self.key_is_unique_index())
     }
 

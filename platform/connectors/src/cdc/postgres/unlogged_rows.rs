@@ -14,7 +14,7 @@ use crate::postgres::Connection;
 
 /// Queues a snapshot of each table whose rows have not all come from the log since `before`. `strays` are the misnamed
 /// changes that the catalog shows by now.
-pub async fn queue_snapshots(
+pub(crate) async fn queue_snapshots(
     options: &PostgresOptions,
     connection: &mut Connection,
     before: &Publication,
@@ -130,7 +130,7 @@ fn rewritten_rows_snapshot(table: &TableId, rows: String) -> TableSnapshot {
 }
 
 /// Handles a migration that has followed changes which the stream has just read.
-pub async fn follow_migration(
+pub(crate) async fn follow_migration(
     options: &PostgresOptions,
     connection: &mut Connection,
     (id, table): &(u32, TableId),

@@ -18,20 +18,20 @@ use crate::postgres::{Connection, PgError, literal};
 const WARNINGS_MAX: usize = 10;
 
 /// The warnings of one check.
-pub struct Warnings {
+pub(crate) struct Warnings {
     /// They concern the application, so they come first.
     pub rejected_updates: Vec<String>,
     others: Vec<String>,
 }
 
 impl Warnings {
-    pub fn all(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = String> {
         self.rejected_updates.iter().chain(&self.others).cloned()
     }
 }
 
 /// Returns a warning for each problem, with its remedy. `tables` are the captured tables.
-pub async fn find(
+pub(crate) async fn find(
     options: &PostgresOptions,
     connection: &mut Connection,
     publication: &Publication,
@@ -146,7 +146,7 @@ async fn of_missing_tables(
 }
 
 /// The warnings about tables, captured or not, whose updates PostgreSQL rejects because of the connector's publications.
-pub async fn of_rejected_updates(
+pub(crate) async fn of_rejected_updates(
     options: &PostgresOptions,
     connection: &mut Connection,
     faults: &BTreeMap<u32, IdentityFault>,

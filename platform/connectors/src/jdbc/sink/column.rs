@@ -11,11 +11,11 @@ use crate::jdbc::Dialect;
 use crate::postgres::text_parser::oid;
 
 /// The columns of a table by name.
-pub type Columns = BTreeMap<String, Column>;
+pub(crate) type Columns = BTreeMap<String, Column>;
 
 /// A column, as the catalog describes it.
 #[derive(Clone, Debug, Default)]
-pub struct Column {
+pub(crate) struct Column {
     /// Its name in the catalog. In MySQL, a field's name may have another letter case.
     pub name: String,
     pub kind: ColumnType,
@@ -36,7 +36,7 @@ pub struct Column {
 
 impl Column {
     /// A column of MySQL with a type as SHOW COLUMNS has it.
-    pub fn of_mysql(name: &str, sql_type: &str, is_required: bool) -> Column {
+    pub(crate) fn of_mysql(name: &str, sql_type: &str, is_required: bool) -> Column {
         let kind = mysql_column::Column::parse(sql_type, is_required);
         Column {
             name: name.to_owned(),
@@ -51,7 +51,7 @@ impl Column {
 
 /// A column's type as SQL names it. Unlike [`ColumnType`], it does not look through domains and arrays.
 #[derive(Clone, Debug, Default)]
-pub struct DeclaredType {
+pub(crate) struct DeclaredType {
     /// Such as `decimal(10,2) unsigned`.
     pub text: String,
     /// Such as `decimal`. An array keeps its whole text.
@@ -64,7 +64,7 @@ pub struct DeclaredType {
 }
 
 impl DeclaredType {
-    pub fn parse(text: &str) -> DeclaredType {
+    pub(crate) fn parse(text: &str) -> DeclaredType {
         let signless = text.trim_end_matches(" zerofill");
         let plain = signless.trim_end_matches(" unsigned");
         let parts = plain.strip_suffix(')').and_then(|open| open.split_once('('));
@@ -82,7 +82,7 @@ impl DeclaredType {
 
 /// How the values of a column are written.
 #[derive(Clone, Debug)]
-pub enum ColumnType {
+pub(crate) enum ColumnType {
     Postgres(postgres_column::Column),
     MySql(mysql_column::Column),
 }
@@ -96,7 +96,7 @@ impl Default for ColumnType {
 impl ColumnType {
     /// The type and default of a new column for a value and others like it. `key_columns` is the size of the primary
     /// key, if the column is part of it.
-    pub fn definition(
+    pub(crate) fn definition(
         dialect: Dialect,
         has_default_expressions: bool,
         data: &Data,
@@ -145,7 +145,7 @@ impl ColumnType {
     ///
     /// # Errors
     /// If the column would hold another value.
-    pub fn sql(&self, data: &Data, zones: TimeZones) -> Result<String, String> {
+    pub(crate) fn sql(&self, data: &Data, zones: TimeZones) -> Result<String, String> {
         match self {
             ColumnType::Postgres(column) => column.sql(data, zones),
             ColumnType::MySql(column) => column.sql(data, zones),
@@ -153,7 +153,7 @@ impl ColumnType {
     }
 
     /// Whether it takes any text or any bytes.
-    pub fn is_free_form(&self) -> bool {
+    pub(crate) fn is_free_form(&self) -> bool {
         match self {
             ColumnType::Postgres(column) => column.is_free_form(),
             ColumnType::MySql(column) => column.is_free_form(),
@@ -161,7 +161,7 @@ impl ColumnType {
     }
 
     /// The condition that the column of this quoted name has a value in SQL.
-    pub fn equals(&self, name: &str, value: &str) -> String {
+    pub(crate) fn equals(&self, name: &str, value: &str) -> String {
         match self {
             // Most collations take `a`, `A` and `á` for the same. The first comparison is for the index.
             ColumnType::MySql(column) if column.is_text() => {

@@ -13,13 +13,13 @@ use super::{mysql, postgres};
 use crate::jdbc::Address;
 
 /// A connection that is opened again when it is needed.
-pub enum Database {
+pub(crate) enum Database {
     Postgres(Box<postgres::Session>),
     MySql(Box<mysql::Session>),
 }
 
 impl Database {
-    pub async fn open(address: Address) -> Result<Database, ConnectError> {
+    pub(crate) async fn open(address: Address) -> Result<Database, ConnectError> {
         Ok(match address {
             Address::Postgres(address) => {
                 Database::Postgres(Box::new(postgres::Session::open(address).await?))
@@ -29,7 +29,11 @@ impl Database {
     }
 
     /// The columns of a table, also under the names that the changes have for them. Empty if there is no such table.
-    pub async fn columns(&mut self, table: &str, changes: &[RowChange]) -> Result<Columns, ConnectError> {
+    pub(crate) async fn columns(
+        &mut self,
+        table: &str,
+        changes: &[RowChange],
+    ) -> Result<Columns, ConnectError> {
         match self {
             Database::Postgres(session) => {
                 let columns = session.columns(table).await?.into_iter();
@@ -54,7 +58,7 @@ impl Database {
     }
 
     /// The foreign keys from and to a table.
-    pub async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, ConnectError> {
+    pub(crate) async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, ConnectError> {
         Ok(match self {
             Database::Postgres(session) => session.foreign_keys(table).await?,
             Database::MySql(session) => session.foreign_keys(table).await?,
@@ -63,7 +67,7 @@ impl Database {
 
     /// The statement that empties a table. MySQL's TRUNCATE would commit the transaction, and PostgreSQL refuses its own
     /// for a table that a foreign key refers to.
-    pub async fn truncation(&mut self, table: &str) -> Result<String, ConnectError> {
+    pub(crate) async fn truncation(&mut self, table: &str) -> Result<String, ConnectError> {
         let truncates = match self {
             Database::Postgres(session) => !session
                 .foreign_keys(table)
@@ -80,7 +84,7 @@ impl Database {
 
     /// Creates or alters a table, outside any transaction. It waits only briefly for its lock, since other sessions queue
     /// behind it.
-    pub async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
+    pub(crate) async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
         match self {
             Database::Postgres(session) => session.define(sql).await,
             Database::MySql(session) => session.define(sql).await,
@@ -88,7 +92,7 @@ impl Database {
     }
 
     /// Begins a transaction with these statements. An error ends it. Returns the texts that its SELECTs have found.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         statements: &[String],
         suspends_foreign_keys: bool,
@@ -99,7 +103,7 @@ impl Database {
         }
     }
 
-    pub async fn commit(&mut self) -> Result<(), ConnectError> {
+    pub(crate) async fn commit(&mut self) -> Result<(), ConnectError> {
         match self {
             Database::Postgres(session) => session.commit().await,
             Database::MySql(session) => session.commit().await,
@@ -107,7 +111,7 @@ impl Database {
     }
 
     /// Closes the connection, which rolls its transaction back.
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         match self {
             Database::Postgres(session) => session.connection = None,
             Database::MySql(session) => session.connection = None,

@@ -75,7 +75,7 @@ const NAMES: &[NameRule] = &[
 ];
 
 /// A sink task that writes Debezium change events to a database.
-pub struct DebeziumSink {
+pub(crate) struct DebeziumSink {
     sink: JdbcSink,
     rules: DebeziumOptions,
 }

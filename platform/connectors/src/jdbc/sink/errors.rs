@@ -32,7 +32,7 @@ const MYSQL_ROW_ERRORS: &[u16] = &[
 
 /// Why a transaction has failed.
 #[derive(Debug)]
-pub enum WriteError {
+pub(crate) enum WriteError {
     /// A row lacks its parent, or still has children.
     ForeignKey(String),
     Other(ConnectError),
@@ -40,7 +40,7 @@ pub enum WriteError {
 
 impl WriteError {
     /// Whether the connection is still usable after a rollback.
-    pub fn is_of_row(&self) -> bool {
+    pub(crate) fn is_of_row(&self) -> bool {
         matches!(
             self,
             WriteError::ForeignKey(_) | WriteError::Other(ConnectError::Record(_))

@@ -13,7 +13,7 @@ use crate::sinks::record_origin::RecordOrigin;
 
 /// A foreign key from or to a table.
 #[derive(Clone, Debug)]
-pub struct ForeignKey {
+pub(crate) struct ForeignKey {
     /// The table at the other end, without its schema. `None` if the table refers to itself.
     pub other_table: Option<String>,
     /// Whether it refers to this table.
@@ -24,7 +24,7 @@ pub struct ForeignKey {
 
 /// The foreign keys of the tables of one write.
 #[derive(Debug)]
-pub struct TableRelations {
+pub(crate) struct TableRelations {
     pub keys: Vec<ForeignKey>,
     /// The tables that the connector writes, in lower case and without their schemas.
     pub copied_tables: Vec<String>,
@@ -36,20 +36,20 @@ impl TableRelations {
     }
 
     /// Whether the records of another topic may end a violation.
-    pub fn involve_another_topic(&self) -> bool {
+    pub(crate) fn involve_another_topic(&self) -> bool {
         let mut others = self.keys.iter().filter_map(|key| key.other_table.as_deref());
         others.any(|table| self.is_copied(table))
     }
 
     /// Whether a deletion changes other rows.
-    pub fn cascade(&self) -> bool {
+    pub(crate) fn cascade(&self) -> bool {
         self.keys
             .iter()
             .any(|key| key.is_incoming && key.has_delete_action)
     }
 
     /// A table whose rows the deletions in this one change, although the connector writes it too.
-    pub fn cascade_target(&self) -> Option<&str> {
+    pub(crate) fn cascade_target(&self) -> Option<&str> {
         let cascades = self
             .keys
             .iter()
@@ -60,7 +60,7 @@ impl TableRelations {
     }
 
     /// Whether the tables end up equal to their sources if a write ignores the keys. Databases suspend all keys or none.
-    pub fn may_be_suspended(&self, origin: RecordOrigin, deletes_rows: bool) -> bool {
+    pub(crate) fn may_be_suspended(&self, origin: RecordOrigin, deletes_rows: bool) -> bool {
         let mut others = self.keys.iter().filter_map(|key| key.other_table.as_deref());
         let is_sufficient = match origin {
             RecordOrigin::Application => false,
@@ -73,7 +73,7 @@ impl TableRelations {
 
 /// The table that a format gives the rows of a topic, in lower case and without its schema. A topic of change events has the
 /// name PREFIX.SCHEMA.TABLE.
-pub fn table_of_topic(format: &str, topic: &str, replaces_dots: bool) -> String {
+pub(crate) fn table_of_topic(format: &str, topic: &str, replaces_dots: bool) -> String {
     let mut parts = topic.rsplit('.');
     let table = parts.next().unwrap_or_default();
     let schema = parts.next().unwrap_or_default();

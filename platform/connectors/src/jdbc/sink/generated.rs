@@ -13,7 +13,12 @@ use crate::sinks::row::LogicalValue;
 use crate::{mysql, postgres};
 
 /// The queries that follow the write of a change. Each returns a warning if one generated column of the row differs.
-pub fn checks(form: &StatementBuilder, table: &str, columns: &Columns, change: &RowChange) -> Vec<String> {
+pub(crate) fn checks(
+    form: &StatementBuilder,
+    table: &str,
+    columns: &Columns,
+    change: &RowChange,
+) -> Vec<String> {
     let check = |(name, data): &(String, Data)| {
         let column = columns.get(name).filter(|column| column.is_generated)?;
         let differs = difference(column, data)?;

@@ -33,7 +33,7 @@ use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 
 use self::column::Columns;
 use self::database::Database;
-pub use self::debezium::DebeziumSink;
+pub(crate) use self::debezium::DebeziumSink;
 use self::statements::{RowChange, StatementBuilder, TableRun};
 use crate::jdbc::{Address, review_url};
 use crate::sinks::evolution;
@@ -44,7 +44,7 @@ use crate::sinks::standalone::StandaloneTask;
 const REFUSED_WIDENINGS_MAX: usize = 100;
 
 /// A sink task that writes rows to a database.
-pub struct JdbcSink {
+pub(crate) struct JdbcSink {
     database: Database,
     form: StatementBuilder,
     creates: bool,

@@ -36,7 +36,7 @@ const NO_SUCH_TABLE: u16 = 1146;
 const WITHOUT_TRANSACTIONS: [&str; 6] = ["MyISAM", "MRG_MyISAM", "Aria", "MEMORY", "CSV", "ARCHIVE"];
 
 /// A connection that is opened again when it is needed.
-pub struct Session {
+pub(crate) struct Session {
     address: Address,
     /// `None` after a lost connection; the next statement opens another one.
     pub connection: Option<Connection>,
@@ -49,7 +49,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub async fn open(address: Address) -> Result<Session, MySqlError> {
+    pub(crate) async fn open(address: Address) -> Result<Session, MySqlError> {
         let mut session = Session {
             address,
             connection: None,
@@ -96,7 +96,7 @@ impl Session {
     }
 
     /// Runs a statement outside a transaction.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>, MySqlError> {
+    pub(crate) async fn query(&mut self, sql: &str) -> Result<Vec<Row>, MySqlError> {
         let mut connection = self.take().await?;
         let response = connection.rows(sql).await;
         // After a failover, only a new connection reaches the server that takes writes.
@@ -108,7 +108,7 @@ impl Session {
     }
 
     /// Empty if there is no such table.
-    pub async fn columns(&mut self, table: &str) -> Result<Vec<Column>, MySqlError> {
+    pub(crate) async fn columns(&mut self, table: &str) -> Result<Vec<Column>, MySqlError> {
         let rows = match self.query(&format!("SHOW COLUMNS FROM {table}")).await {
             Err(error) if error.code() == Some(NO_SUCH_TABLE) => Vec::new(),
             rows => rows?,
@@ -130,7 +130,7 @@ impl Session {
     }
 
     /// The session's time zone for each change; `None` where it stays UTC.
-    pub async fn zones(
+    pub(crate) async fn zones(
         &mut self,
         columns: &Columns,
         changes: &[RowChange],
@@ -167,7 +167,7 @@ impl Session {
     }
 
     /// The foreign keys from and to a table, within its database.
-    pub async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, MySqlError> {
+    pub(crate) async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, MySqlError> {
         let text = |quoted: &str| literal(&quoted[1..quoted.len() - 1].replace("``", "`"));
         let (database, name) = match table.split_once('.') {
             Some((database, name)) => (text(database), text(name)),
@@ -189,7 +189,7 @@ impl Session {
         Ok(self.query(&sql).await?.iter().map(key).collect())
     }
 
-    pub async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
+    pub(crate) async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
         self.query("SET lock_wait_timeout = 2").await?;
         let defined = self.query(sql).await;
         if self.connection.is_some() {
@@ -203,7 +203,7 @@ impl Session {
     }
 
     /// The table's SHOW CREATE TABLE; empty if the user may not see it.
-    pub async fn definition(&mut self, table: &str) -> Result<String, MySqlError> {
+    pub(crate) async fn definition(&mut self, table: &str) -> Result<String, MySqlError> {
         match self.query(&format!("SHOW CREATE TABLE {table}")).await {
             Ok(rows) => Ok(rows.first().map(|row| row.text(1)).unwrap_or_default()),
             Err(error) if !error.is_permanent() => Err(error),
@@ -213,7 +213,11 @@ impl Session {
     }
 
     /// Checks that a table has transactions, and that an upsert with each of these keys finds its row.
-    pub async fn check(&mut self, table: &str, keys: &BTreeSet<Vec<&String>>) -> Result<(), ConnectError> {
+    pub(crate) async fn check(
+        &mut self,
+        table: &str,
+        keys: &BTreeSet<Vec<&String>>,
+    ) -> Result<(), ConnectError> {
         let definition = self.definition(table).await?;
         let Some((_, options)) = definition.split_once("\n) ENGINE=") else {
             return Ok(());
@@ -257,7 +261,7 @@ impl Session {
     }
 
     /// Begins a transaction with these statements, and returns the texts that they have selected.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         statements: &[String],
         suspends_foreign_keys: bool,
@@ -281,7 +285,7 @@ impl Session {
         written
     }
 
-    pub async fn commit(&mut self) -> Result<(), ConnectError> {
+    pub(crate) async fn commit(&mut self) -> Result<(), ConnectError> {
         let lost = || ConnectError::Unavailable("the transaction's connection is closed".to_owned());
         let mut connection = self.connection.take().ok_or_else(lost)?;
         connection.run("COMMIT").await.map_err(failure)?;

@@ -14,7 +14,7 @@ use crate::sinks::row::{
 };
 
 /// The start of the text in the error of [`same_key_or_error`].
-pub const ANOTHER_KEY: &str = "another key ";
+pub(crate) const ANOTHER_KEY: &str = "another key ";
 
 /// An index of InnoDB has 3,072 bytes, and a character takes four.
 const KEY_CHARACTERS_MAX: usize = 768;
@@ -24,7 +24,7 @@ const SCALE_MAX: i32 = 30;
 
 /// A column.
 #[derive(Clone, Debug)]
-pub struct Column {
+pub(crate) struct Column {
     /// The type's name in lower case, such as `decimal`.
     name: String,
     /// What follows in parentheses: lengths, digits, or the members of an ENUM or SET.
@@ -36,7 +36,7 @@ pub struct Column {
 
 impl Column {
     /// Reads a type as SHOW COLUMNS has it, such as `decimal(10,2) unsigned` or `enum('a','b')`.
-    pub fn parse(sql_type: &str, is_required: bool) -> Column {
+    pub(crate) fn parse(sql_type: &str, is_required: bool) -> Column {
         let (name, rest) = sql_type.split_at(sql_type.find([' ', '(']).unwrap_or(sql_type.len()));
         let mut letters = rest.strip_prefix('(').unwrap_or("").chars().peekable();
         let (mut arguments, mut argument, mut is_quoted) = (Vec::new(), String::new(), false);
@@ -63,7 +63,7 @@ impl Column {
     }
 
     /// The members of an ENUM or SET.
-    pub fn labels(&self) -> &[String] {
+    pub(crate) fn labels(&self) -> &[String] {
         match self.name.as_str() {
             "enum" | "set" => &self.arguments,
             _ => &[],
@@ -71,12 +71,12 @@ impl Column {
     }
 
     /// Whether it takes any text or any bytes.
-    pub fn is_free_form(&self) -> bool {
+    pub(crate) fn is_free_form(&self) -> bool {
         self.is_text() || self.name == "varbinary" || self.name.ends_with("blob")
     }
 
     /// The seconds since 1970, if the column is a TIMESTAMP. Text without an offset is in UTC.
-    pub fn instant_s(&self, data: &Data) -> Option<i64> {
+    pub(crate) fn instant_s(&self, data: &Data) -> Option<i64> {
         if self.name != "timestamp" {
             return None;
         }
@@ -96,7 +96,7 @@ impl Column {
     }
 
     /// Whether it has a collation.
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         self.name.ends_with("char") || self.name.ends_with("text")
     }
 
@@ -111,7 +111,7 @@ impl Column {
     ///
     /// # Errors
     /// If the column would hold another value.
-    pub fn sql(&self, data: &Data, zones: TimeZones) -> Result<String, String> {
+    pub(crate) fn sql(&self, data: &Data, zones: TimeZones) -> Result<String, String> {
         let (schema, value) = (data.schema.as_deref(), &data.value);
         let name = schema.and_then(|schema| schema.name.as_deref()).unwrap_or("");
         let number =
@@ -368,7 +368,7 @@ fn geometry(data: &Data) -> Option<Vec<u8>> {
 ///
 /// The server prints such an expression, and parses that text whenever it opens the table. It does not always print
 /// the escapes of a string, so text could become SQL. It prints bytes in hexadecimal.
-pub fn stored_expression(value: &str) -> String {
+pub(crate) fn stored_expression(value: &str) -> String {
     let is_plain = |text: &str| {
         text.bytes()
             .all(|byte| matches!(byte, b' '..=b'~') && byte != b'\'')
@@ -390,7 +390,7 @@ pub fn stored_expression(value: &str) -> String {
 /// That clause takes the row that collides in any unique index and by any collation, and has no condition. So unless
 /// the row has exactly this key, the assignment casts text to a number, which a strict mode refuses. The text depends
 /// on the row, or the server would cast it in advance.
-pub fn same_key_or_error(key: &[String], first: &str) -> String {
+pub(crate) fn same_key_or_error(key: &[String], first: &str) -> String {
     let same = |name: &String| format!("CAST({name} AS BINARY)<=>CAST(VALUES({name}) AS BINARY)");
     let same = Vec::from_iter(key.iter().map(same));
     format!(
@@ -401,7 +401,7 @@ pub fn same_key_or_error(key: &[String], first: &str) -> String {
 
 /// The type of a column for a value and others like it. `key_columns` is the size of the primary key, if the column is
 /// part of it: a key needs a length, and a collation that tells `a` from `A`.
-pub fn type_of(data: &Data, key_columns: Option<usize>) -> String {
+pub(crate) fn type_of(data: &Data, key_columns: Option<usize>) -> String {
     let schema = data.schema.as_deref();
     let name = schema.and_then(|schema| schema.name.as_deref()).unwrap_or("");
     let sql_type = match (name, schema.map(|schema| &schema.kind), &data.value) {

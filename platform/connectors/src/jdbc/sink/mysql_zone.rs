@@ -17,7 +17,7 @@ const CONVERTIBLE_S: RangeInclusive<i64> = 1..=(1 << 31) - 1;
 
 /// The time zone for a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowZone {
+pub(crate) enum RowZone {
     Server,
     Utc,
     /// The server's offset at this second since 1970.
@@ -26,7 +26,7 @@ pub enum RowZone {
 
 impl RowZone {
     /// The zone for a row with these instants, in seconds since 1970. `unsteady_hours` are those near a change of the offset.
-    pub fn for_instants(instants_s: &[i64], unsteady_hours: &BTreeSet<i64>) -> RowZone {
+    pub(crate) fn for_instants(instants_s: &[i64], unsteady_hours: &BTreeSet<i64>) -> RowZone {
         if instants_s
             .iter()
             .any(|instant_s| !CONVERTIBLE_S.contains(instant_s))
@@ -43,7 +43,7 @@ impl RowZone {
     }
 
     /// The statement that gives the session this zone. `server_zone` is a value of `time_zone`.
-    pub fn statement(self, server_zone: &str) -> String {
+    pub(crate) fn statement(self, server_zone: &str) -> String {
         match self {
             RowZone::Server => format!("SET time_zone = {}", literal(server_zone)),
             RowZone::Utc => "SET time_zone = '+00:00'".to_owned(),
@@ -58,12 +58,12 @@ impl RowZone {
 }
 
 /// The hours since 1970.
-pub fn hour_of(instant_s: i64) -> i64 {
+pub(crate) fn hour_of(instant_s: i64) -> i64 {
     instant_s.div_euclid(HOUR_S)
 }
 
 /// The query with one column for each hour: 0 if the server's offset changes within two hours of it.
-pub fn steadiness_query(hours: &[i64], server_zone: &str) -> String {
+pub(crate) fn steadiness_query(hours: &[i64], server_zone: &str) -> String {
     let is_steady = |hour: &i64| {
         let before = offset_s((hour - 2) * HOUR_S, server_zone);
         let after = offset_s((hour + 3) * HOUR_S, server_zone);

@@ -3,7 +3,7 @@
 use klamm_connect_runtime::data::Value;
 
 /// What a source sends by default for a large value that an update has not changed.
-pub const UNAVAILABLE: &str = "__debezium_unavailable_value";
+pub(crate) const UNAVAILABLE: &str = "__debezium_unavailable_value";
 
 /// The same in an array of UUIDs.
 const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
@@ -12,7 +12,7 @@ const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
 const UNAVAILABLE_BASE64: &str = "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==";
 
 /// Whether a value is Debezium's placeholder, in any type, for a value that the source has not sent.
-pub fn is_unavailable(value: &Value) -> bool {
+pub(crate) fn is_unavailable(value: &Value) -> bool {
     let is_byte = |(item, byte): (&Value, u8)| {
         [
             Value::Int(byte.into()),

@@ -19,7 +19,7 @@ const AS_REPLICA: &str = "SET LOCAL session_replication_role = replica";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// A connection that is opened again when it is needed.
-pub struct Session {
+pub(crate) struct Session {
     address: Address,
     /// `None` after a lost connection; the next statement opens another one.
     pub connection: Option<Connection>,
@@ -28,7 +28,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub async fn open(address: Address) -> Result<Session, PgError> {
+    pub(crate) async fn open(address: Address) -> Result<Session, PgError> {
         let connection = Some(Connection::open(&address, false).await?);
         Ok(Session {
             address,
@@ -38,7 +38,7 @@ impl Session {
     }
 
     /// Begins a transaction with these statements, and returns the texts that they have selected.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         statements: &[String],
         suspends_foreign_keys: bool,
@@ -52,12 +52,12 @@ impl Session {
         Ok(self.query(&sql).await?.iter().map(|row| row.text(0)).collect())
     }
 
-    pub async fn commit(&mut self) -> Result<(), ConnectError> {
+    pub(crate) async fn commit(&mut self) -> Result<(), ConnectError> {
         self.query("COMMIT").await.map_err(WriteError::from)?;
         Ok(())
     }
 
-    pub async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
+    pub(crate) async fn define(&mut self, sql: &str) -> Result<(), ConnectError> {
         match self.query(&format!("SET LOCAL lock_timeout = '2s'; {sql}")).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_passing() => Err(error.into()),
@@ -65,7 +65,7 @@ impl Session {
         }
     }
 
-    pub async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, PgError> {
+    pub(crate) async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, PgError> {
         let table = format!("to_regclass({})", literal(table));
         // Partitions have copies of their parents' keys, which are not local.
         let sql = format!(
@@ -82,7 +82,7 @@ impl Session {
     }
 
     /// Why these tables cannot be written without their foreign keys, with the remedy; `None` if they can.
-    pub async fn replica_obstacle(
+    pub(crate) async fn replica_obstacle(
         &mut self,
         tables: &BTreeSet<String>,
     ) -> Result<Option<String>, ConnectError> {
@@ -118,7 +118,7 @@ impl Session {
         Ok(None)
     }
 
-    pub async fn has_triggers(&mut self, table: &str) -> Result<bool, PgError> {
+    pub(crate) async fn has_triggers(&mut self, table: &str) -> Result<bool, PgError> {
         let triggers = format!(
             "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass({}) AND NOT tgisinternal LIMIT 1",
             literal(table)
@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Empty if there is no such table.
-    pub async fn columns(&mut self, table: &str) -> Result<Vec<Column>, PgError> {
+    pub(crate) async fn columns(&mut self, table: &str) -> Result<Vec<Column>, PgError> {
         // Each step replaces a domain by its base type, or an array by the type of its items.
         let wraps = "(typtype = 'd' OR typcategory = 'A' AND typelem <> 0)";
         // Old servers lack attgenerated and attidentity. The digits of money depend on lc_monetary.
@@ -173,7 +173,7 @@ impl Session {
     }
 
     /// Runs a query. An error ends the open transaction.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
+    pub(crate) async fn query(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Connection::open(&self.address, false).await?,

@@ -17,7 +17,7 @@ use crate::sinks::row::{
 
 /// The type of a column, or of its items. A domain counts as its base type.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Column {
+pub(crate) struct Column {
     pub type_oid: u32,
     /// For `money`, its digits after the point.
     pub modifier: i32,
@@ -32,7 +32,7 @@ impl Column {
     ///
     /// # Errors
     /// If the column would hold another value.
-    pub fn sql(self, data: &Data, zones: TimeZones) -> Result<String, String> {
+    pub(crate) fn sql(self, data: &Data, zones: TimeZones) -> Result<String, String> {
         let text = match &data.value {
             Value::Null => return Ok("NULL".to_owned()),
             // An array in PostgreSQL's own notation.
@@ -61,7 +61,7 @@ impl Column {
     }
 
     /// Whether it takes any text or any bytes.
-    pub fn is_free_form(self) -> bool {
+    pub(crate) fn is_free_form(self) -> bool {
         self.is_string || self.type_oid == oid::BYTEA
     }
 
@@ -257,7 +257,7 @@ fn with_era(text: &str) -> String {
 }
 
 /// The type of a column for a value and others like it.
-pub fn type_of(data: &Data) -> String {
+pub(crate) fn type_of(data: &Data) -> String {
     if let Some(schema) = &data.schema {
         return schema_type(schema);
     }

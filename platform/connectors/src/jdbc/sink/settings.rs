@@ -5,7 +5,7 @@ use klamm_connect_runtime::settings::{Setting, Type};
 
 use crate::jdbc::DIALECT_NAMES;
 
-pub const SETTINGS: &[Setting] = &[
+pub(crate) const SETTINGS: &[Setting] = &[
     Setting::required(
         "connection.url",
         Type::Text,
@@ -138,7 +138,7 @@ pub const SETTINGS: &[Setting] = &[
     .one_of(DIALECT_NAMES),
 ];
 
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "max.retries retry.backoff.ms",
         "a write is retried for as long as errors.retry.timeout allows, and a refused row is not retried",

@@ -45,7 +45,7 @@ enum InsertMode {
 
 /// The change of one row, by the names of columns.
 #[derive(Debug)]
-pub struct RowChange {
+pub(crate) struct RowChange {
     key: Row,
     /// All values, also those of the key; `None` deletes the row.
     row: Option<Row>,
@@ -59,7 +59,7 @@ pub struct RowChange {
 
 impl RowChange {
     /// Turns the change into an update of only its own columns.
-    pub fn partial(self) -> RowChange {
+    pub(crate) fn partial(self) -> RowChange {
         RowChange {
             is_partial: true,
             ..self
@@ -67,7 +67,7 @@ impl RowChange {
     }
 
     /// The columns that it needs.
-    pub fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.row
             .as_ref()
             .unwrap_or(&self.key)
@@ -76,22 +76,22 @@ impl RowChange {
     }
 
     /// The values to write; `None` for a deletion.
-    pub fn row(&self) -> Option<&Row> {
+    pub(crate) fn row(&self) -> Option<&Row> {
         self.row.as_ref()
     }
 
     /// The values of its key and of its row.
-    pub fn fields(&self) -> impl Iterator<Item = &(String, Data)> {
+    pub(crate) fn fields(&self) -> impl Iterator<Item = &(String, Data)> {
         self.key.iter().chain(self.row.iter().flatten())
     }
 
     /// The columns of its key and of its row.
-    pub fn all_names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn all_names(&self) -> impl Iterator<Item = &String> {
         self.fields().map(|(name, _)| name)
     }
 
     /// The columns of its key.
-    pub fn key_names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn key_names(&self) -> impl Iterator<Item = &String> {
         self.key.iter().map(|(name, _)| name)
     }
 
@@ -103,13 +103,13 @@ impl RowChange {
             .map(|(name, _)| name)
     }
 
-    pub fn is_key(&self, name: &str) -> bool {
+    pub(crate) fn is_key(&self, name: &str) -> bool {
         self.key.iter().any(|(known, _)| known == name)
     }
 }
 
 /// Consecutive changes of one table.
-pub struct TableRun {
+pub(crate) struct TableRun {
     /// Its quoted name.
     pub table: String,
     /// `None` empties it.
@@ -118,7 +118,7 @@ pub struct TableRun {
 
 /// Builds SQL statements from records, according to the sink's settings.
 #[derive(Debug)]
-pub struct StatementBuilder {
+pub(crate) struct StatementBuilder {
     dialect: Dialect,
     /// Whether the server takes an expression as a column's default.
     pub has_default_expressions: bool,
@@ -142,7 +142,7 @@ pub struct StatementBuilder {
 impl StatementBuilder {
     /// # Errors
     /// [`ConnectError::Config`] for settings that do not fit together.
-    pub fn from_settings(settings: &Settings) -> Result<StatementBuilder, ConnectError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<StatementBuilder, ConnectError> {
         let choice = |name| settings.text(name).to_ascii_lowercase();
         let list = |name| settings.list(name).into_iter().map(str::to_owned).collect();
         // An unknown zone is refused for a new connector. A stored one goes on in UTC, and its status says so.
@@ -208,18 +208,18 @@ impl StatementBuilder {
     }
 
     /// Whether a change is an insertion that replaces the row with its key.
-    pub fn upserts(&self, change: &RowChange) -> bool {
+    pub(crate) fn upserts(&self, change: &RowChange) -> bool {
         self.mode == InsertMode::Upsert && change.row.is_some() && !change.is_partial
     }
 
     /// Whether a change may insert its row.
-    pub fn inserts(&self, change: &RowChange) -> bool {
+    pub(crate) fn inserts(&self, change: &RowChange) -> bool {
         self.mode != InsertMode::Update && change.row.is_some() && !change.is_partial
     }
 
     /// Removes the values that their columns cannot take: those of generated columns, and placeholders that are no valid
     /// value. An upsert then becomes an update, since it would have to insert the placeholder.
-    pub fn fit(&self, change: &mut RowChange, columns: &Columns) {
+    pub(crate) fn fit(&self, change: &mut RowChange, columns: &Columns) {
         let may_update = self.upserts(change) && !change.has_new_key;
         let Some(row) = &mut change.row else { return };
         let generated = row.extract_if(.., |(name, _)| columns[name.as_str()].is_generated);
@@ -236,7 +236,7 @@ impl StatementBuilder {
     ///
     /// # Errors
     /// [`ConnectError::Refused`] if another name has led to the same table, since PostgreSQL cuts both off.
-    pub fn claim_table(&mut self, topic: &str) -> Result<String, ConnectError> {
+    pub(crate) fn claim_table(&mut self, topic: &str) -> Result<String, ConnectError> {
         let mut name = self.table.replace("${topic}", topic);
         if self.folds_names {
             name.make_ascii_lowercase();
@@ -257,7 +257,7 @@ impl StatementBuilder {
 
     /// # Errors
     /// [`ConnectError::Record`] if the record is no row, or lacks its key.
-    pub fn change(&self, record: &Record) -> Result<RowChange, ConnectError> {
+    pub(crate) fn change(&self, record: &Record) -> Result<RowChange, ConnectError> {
         let row = match &record.value.value {
             Value::Null if self.deletes => return self.deletion(record),
             Value::Null => {
@@ -287,7 +287,7 @@ impl StatementBuilder {
     ///
     /// # Errors
     /// [`ConnectError::Record`] if the record lacks its key.
-    pub fn deletion(&self, record: &Record) -> Result<RowChange, ConnectError> {
+    pub(crate) fn deletion(&self, record: &Record) -> Result<RowChange, ConnectError> {
         Ok(RowChange {
             key: self.for_columns(self.key(record)?)?,
             row: None,
@@ -301,7 +301,7 @@ impl StatementBuilder {
     ///
     /// # Errors
     /// [`ConnectError::Record`] if the record lacks its key, or there are no fields.
-    pub fn writing(&self, record: &Record, mut row: Row) -> Result<RowChange, ConnectError> {
+    pub(crate) fn writing(&self, record: &Record, mut row: Row) -> Result<RowChange, ConnectError> {
         let key = self.key(record)?;
         for (name, data) in &key {
             match row.iter_mut().find(|(known, _)| known == name) {
@@ -322,12 +322,12 @@ impl StatementBuilder {
     }
 
     /// Whether the primary key is a record's topic, partition and offset.
-    pub fn has_offsets_as_keys(&self) -> bool {
+    pub(crate) fn has_offsets_as_keys(&self) -> bool {
         self.key_from == PrimaryKeyMode::Coordinates
     }
 
     /// Adds the record's generation to such a key, so that its row replaces none from before a failover.
-    pub fn in_generation(&self, mut change: RowChange, generation: u64) -> RowChange {
+    pub(crate) fn in_generation(&self, mut change: RowChange, generation: u64) -> RowChange {
         if generation > 0
             && self.has_offsets_as_keys()
             && let Some((topic_column, _)) = change.key.first().cloned()
@@ -431,7 +431,7 @@ impl StatementBuilder {
     ///
     /// # Errors
     /// Why a column cannot hold its value.
-    pub fn statements(
+    pub(crate) fn statements(
         &self,
         table: &str,
         columns: &Columns,
@@ -557,7 +557,7 @@ impl StatementBuilder {
 
     /// The statement that creates a table without `columns`, or adds the missing ones. `None` if deletions alone
     /// would create a table: they do not show its columns.
-    pub fn definition(&self, table: &str, columns: &Columns, changes: &[RowChange]) -> Option<String> {
+    pub(crate) fn definition(&self, table: &str, columns: &Columns, changes: &[RowChange]) -> Option<String> {
         let rows = changes
             .iter()
             .map(|change| change.row.as_ref().unwrap_or(&change.key));
@@ -638,7 +638,7 @@ impl StatementBuilder {
     }
 
     /// The condition for the one row that a change has written; `None` if its key does not tell.
-    pub fn written_row(&self, columns: &Columns, change: &RowChange) -> Option<String> {
+    pub(crate) fn written_row(&self, columns: &Columns, change: &RowChange) -> Option<String> {
         if self.mode == InsertMode::Insert || change.key.is_empty() {
             return None;
         }

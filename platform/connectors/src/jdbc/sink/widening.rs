@@ -25,7 +25,7 @@ const VARCHAR_CHARACTERS_MAX: usize = 2048;
 
 /// How one column has to change.
 #[derive(Debug, Default, PartialEq)]
-pub struct Widening {
+pub(crate) struct Widening {
     allows_null: bool,
     /// The most characters of a text that is too long.
     characters: Option<usize>,
@@ -37,7 +37,7 @@ pub struct Widening {
 
 /// The changes that these rows need, by column. `inserts` says whether a change may insert its row, and `refusal` is
 /// the error of their write.
-pub fn widenings(
+pub(crate) fn widenings(
     columns: &Columns,
     changes: &[RowChange],
     inserts: impl Fn(&RowChange) -> bool,
@@ -85,7 +85,7 @@ pub fn widenings(
 
 /// The column whose type cannot read a value of these rows. `refusal` is the error of their write, in which the servers quote
 /// that value.
-pub fn column_of_other_type<'a>(
+pub(crate) fn column_of_other_type<'a>(
     columns: &'a Columns,
     changes: &[RowChange],
     zones: TimeZones,
@@ -115,7 +115,7 @@ fn has_name(message: &str, name: &str) -> bool {
 }
 
 /// A column that would take a text of these rows for a number or a boolean, and so change it.
-pub fn misreading_column<'a>(columns: &Columns, changes: &'a [RowChange]) -> Option<&'a str> {
+pub(crate) fn misreading_column<'a>(columns: &Columns, changes: &'a [RowChange]) -> Option<&'a str> {
     let mut fields = changes.iter().flat_map(RowChange::fields);
     let (name, _) = fields.find(|(name, data)| {
         matches!(data.value, Value::String(_))
@@ -134,7 +134,7 @@ pub fn misreading_column<'a>(columns: &Columns, changes: &'a [RowChange]) -> Opt
 }
 
 /// The columns that take a value of these rows, but keep fewer of its digits. They may be narrow on purpose, so they stay.
-pub fn rounding_columns<'a>(columns: &Columns, changes: &'a [RowChange]) -> BTreeSet<&'a str> {
+pub(crate) fn rounding_columns<'a>(columns: &Columns, changes: &'a [RowChange]) -> BTreeSet<&'a str> {
     let fields = changes.iter().filter_map(RowChange::row).flatten();
     fields
         .filter(|(name, data)| rounds(&columns[name].declared.text, &columns[name].kind, data))
@@ -226,7 +226,7 @@ impl Widening {
 
     /// The statements that change a column. `definition` is MySQL's SHOW CREATE TABLE. Empty if that does not show the
     /// column exactly.
-    pub fn statements(&self, table: &str, column: &Column, definition: &str) -> Vec<String> {
+    pub(crate) fn statements(&self, table: &str, column: &Column, definition: &str) -> Vec<String> {
         match column.kind {
             ColumnType::Postgres(_) => self.for_postgres(table, column),
             ColumnType::MySql(_) => Vec::from_iter(self.for_mysql(table, column, definition)),

@@ -7,14 +7,14 @@ use crate::sinks::row::{DAY_NS, LISTED_MICROS, LISTED_NANOS, LogicalValue, offse
 
 /// The time zones of columns that have none.
 #[derive(Clone, Copy, Debug)]
-pub struct TimeZones {
+pub(crate) struct TimeZones {
     pub times: Tz,
     pub dates: Tz,
 }
 
 impl TimeZones {
     /// Moves Connect's times into the time zone of a column without one. Debezium's are local times already.
-    pub fn local(self, meaning: LogicalValue, name: &str) -> LogicalValue {
+    pub(crate) fn local(self, meaning: LogicalValue, name: &str) -> LogicalValue {
         let shifted = |zone, ns| ns + offset_ns(zone, ns);
         match (meaning, name) {
             (LogicalValue::Instant(ns), logical::TIMESTAMP | LISTED_MICROS | LISTED_NANOS) => {

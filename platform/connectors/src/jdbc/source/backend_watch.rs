@@ -27,7 +27,7 @@ const IS_WORKING: &str = "EXISTS (SELECT FROM pg_stat_activity WHERE usename = s
 
 /// Watches the waits of one connection; by default, of none.
 #[derive(Debug, Default)]
-pub struct BackendWatch(Option<Box<WatchedServer>>);
+pub(crate) struct BackendWatch(Option<Box<WatchedServer>>);
 
 #[derive(Debug)]
 struct WatchedServer {
@@ -36,7 +36,10 @@ struct WatchedServer {
 }
 
 impl BackendWatch {
-    pub async fn start(address: Address, connection: &mut Connection) -> Result<BackendWatch, PgError> {
+    pub(crate) async fn start(
+        address: Address,
+        connection: &mut Connection,
+    ) -> Result<BackendWatch, PgError> {
         let started = match connection.rows(STARTED).await {
             Ok(rows) => rows.first().map(|row| row.text(0)),
             // Other databases with this protocol may lack the function.
@@ -52,7 +55,7 @@ impl BackendWatch {
     }
 
     /// Runs work that waits for the server, and ends it if the server does not work on it.
-    pub async fn guard<T>(
+    pub(crate) async fn guard<T>(
         &self,
         work: impl Future<Output = Result<T, ConnectError>>,
     ) -> Result<T, ConnectError> {

@@ -5,32 +5,32 @@
 use klamm_connect_runtime::ConnectError;
 use klamm_formats::time::{DAY_MS, Zone};
 
-pub const SECOND_US: i64 = 1_000_000;
+pub(crate) const SECOND_US: i64 = 1_000_000;
 const HOUR_US: i64 = 3600 * SECOND_US;
-pub const DAY_US: i64 = DAY_MS * 1000;
+pub(crate) const DAY_US: i64 = DAY_MS * 1000;
 
 /// How far an application's clock may be ahead of the server's without being taken for another zone's.
 const SKEW_US_MAX: i64 = 300 * SECOND_US;
 
-pub const ZONE_HINT: &str = "a name such as Europe/Paris is wanted";
+pub(crate) const ZONE_HINT: &str = "a name such as Europe/Paris is wanted";
 
 /// Reads `db.timezone`.
 ///
 /// # Errors
 /// [`ConnectError::Config`].
-pub fn parse_zone(name: &str) -> Result<Zone, ConnectError> {
+pub(crate) fn parse_zone(name: &str) -> Result<Zone, ConnectError> {
     let zone = Zone::parse(name).or_else(|| Zone::parse(&name.to_ascii_uppercase()));
     zone.ok_or_else(|| ConnectError::Config(format!("db.timezone: {ZONE_HINT}")))
 }
 
 /// How far a zone is ahead of UTC at an instant.
-pub fn offset_us(zone: Zone, instant_us: i64) -> i64 {
+pub(crate) fn offset_us(zone: Zone, instant_us: i64) -> i64 {
     zone.offset_ms(instant_us.div_euclid(1000)) * 1000
 }
 
 /// How far a local time is ahead of its instant. As in Java and PostgreSQL, a time that occurs twice is the second one, and
 /// one that is skipped has the offset from before the gap.
-pub fn local_offset_ms(zone: Zone, local_ms: i64) -> i64 {
+pub(crate) fn local_offset_ms(zone: Zone, local_ms: i64) -> i64 {
     let after = zone.offset_ms(local_ms.saturating_add(DAY_MS));
     match zone.offset_ms(local_ms.saturating_sub(after)) == after {
         true => after,
@@ -40,7 +40,7 @@ pub fn local_offset_ms(zone: Zone, local_ms: i64) -> i64 {
 
 /// A zone's offsets from UTC an hour ago, now, and in an hour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ZoneOffsets {
+pub(crate) struct ZoneOffsets {
     pub before_us: i64,
     pub now_us: i64,
     pub after_us: i64,
@@ -69,7 +69,7 @@ impl ZoneOffsets {
 
 /// A reading of the server's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ServerClock {
+pub(crate) struct ServerClock {
     /// The instant.
     pub now_us: i64,
     /// Those of the zone that the application's sessions have by default.
@@ -78,7 +78,7 @@ pub struct ServerClock {
 
 impl ServerClock {
     /// Takes the time in UTC, and the server's local times an hour before, at the same instant, and an hour later.
-    pub fn from_times([now_us, before_us, local_us, after_us]: [i64; 4]) -> ServerClock {
+    pub(crate) fn from_times([now_us, before_us, local_us, after_us]: [i64; 4]) -> ServerClock {
         ServerClock {
             now_us,
             offsets: ZoneOffsets {
@@ -92,14 +92,14 @@ impl ServerClock {
 
 /// Local times after the first and up to the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeRange {
+pub(crate) struct TimeRange {
     pub after_us: i64,
     pub until_us: i64,
 }
 
 /// The clock that a reader never passes, unless `db.timezone` says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockLimit {
+pub(crate) enum ClockLimit {
     Utc,
     Server,
     /// The later of the two.
@@ -117,7 +117,7 @@ pub enum ClockLimit {
 /// 2. An operator sets one row's time to `now()`.
 /// 3. If the reader took that row, its position would be above all rows of the next hour.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalClock {
+pub(crate) struct LocalClock {
     /// `None` if the settings do not say.
     zone: Option<Zone>,
     limit: ClockLimit,
@@ -128,7 +128,7 @@ pub struct LocalClock {
 }
 
 impl LocalClock {
-    pub fn new(zone: Option<Zone>, limit: ClockLimit) -> LocalClock {
+    pub(crate) fn new(zone: Option<Zone>, limit: ClockLimit) -> LocalClock {
         LocalClock {
             zone,
             limit,
@@ -138,7 +138,7 @@ impl LocalClock {
     }
 
     /// Notes whether [`LocalClock::range_ahead`] has a row.
-    pub fn on_search(&mut self, server: ServerClock, has_row: bool) {
+    pub(crate) fn on_search(&mut self, server: ServerClock, has_row: bool) {
         let is_server_ahead = server.offsets.highest_us() > 0;
         let passes_limit = match self.limit {
             ClockLimit::Utc => is_server_ahead,
@@ -150,12 +150,12 @@ impl LocalClock {
     }
 
     /// The zone in which local times are read.
-    pub fn zone(self) -> Zone {
+    pub(crate) fn zone(self) -> Zone {
         self.zone.unwrap_or(Zone::UTC)
     }
 
     /// The times that only the clock that is ahead can have shown; `None` if there is nothing to find out.
-    pub fn range_ahead(self, server: ServerClock) -> Option<TimeRange> {
+    pub(crate) fn range_ahead(self, server: ServerClock) -> Option<TimeRange> {
         let highest_us = server.offsets.highest_us();
         let range = TimeRange {
             after_us: server.now_us + highest_us.min(0) + SKEW_US_MAX,
@@ -165,7 +165,7 @@ impl LocalClock {
     }
 
     /// The local time below which no writer takes a time any more.
-    pub fn settled_us(self, server: ServerClock) -> i64 {
+    pub(crate) fn settled_us(self, server: ServerClock) -> i64 {
         let offset_us = match self.zone {
             Some(zone) => ZoneOffsets::of_zone(zone, server.now_us).settled_us(),
             None if self.is_ahead => server.offsets.settled_us().max(0),

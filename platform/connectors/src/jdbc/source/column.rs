@@ -13,7 +13,7 @@ const INFINITY: u64 = 9_223_372_036_825_200_000;
 
 /// A column.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     /// Its name or alias.
     pub name: String,
     /// Whether it is NOT NULL.
@@ -33,7 +33,7 @@ pub struct Column {
 
 /// How a column holds times, if it is one by which rows are ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeType {
+pub(crate) struct TimeType {
     /// Whether it has no time zone.
     pub is_local: bool,
     /// Whether it may be computed by a view or query, and so depend on the session's zone.
@@ -44,7 +44,7 @@ pub struct TimeType {
 
 /// How to parse a value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Parser {
+pub(crate) enum Parser {
     /// As PostgreSQL's text. MySQL writes most types in the same way.
     Plain(TextParser),
     /// MySQL's FLOAT, selected as a double.
@@ -66,7 +66,7 @@ impl Parser {
     ///
     /// # Errors
     /// The value, if the type cannot hold it.
-    pub fn read(&self, bytes: &Bytes) -> Result<Value, String> {
+    pub(crate) fn read(&self, bytes: &Bytes) -> Result<Value, String> {
         let text = || String::from_utf8_lossy(bytes);
         let value = match self {
             Parser::Plain(reading) => return reading.read(bytes),

@@ -11,7 +11,7 @@ use crate::postgres::literal;
 
 /// A table by schema and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TableId {
+pub(crate) struct TableId {
     /// The schema; in MySQL, the database.
     pub schema: String,
     pub name: String,
@@ -19,7 +19,7 @@ pub struct TableId {
 
 impl TableId {
     /// `"public"."users"`.
-    pub fn quoted(&self) -> String {
+    pub(crate) fn quoted(&self) -> String {
         self.quoted_in(Dialect::Postgres)
     }
 
@@ -36,12 +36,12 @@ impl TableId {
     }
 
     /// `public.users`, as in positions and patterns.
-    pub fn plain(&self) -> String {
+    pub(crate) fn plain(&self) -> String {
         format!("{}.{}", self.schema, self.name)
     }
 
     /// Parses names from [`TableId::quoted`], separated by commas.
-    pub fn list(text: &str) -> Vec<TableId> {
+    pub(crate) fn list(text: &str) -> Vec<TableId> {
         let mut names = vec![String::new()];
         let mut chars = text.chars().peekable();
         let mut quoted = false;
@@ -67,7 +67,7 @@ impl TableId {
 
 /// The position in a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TableOffset {
+pub(crate) struct TableOffset {
     /// The highest number seen.
     pub incrementing: Option<i64>,
     /// The latest time seen, in microseconds since 1970.
@@ -76,7 +76,7 @@ pub struct TableOffset {
 
 impl TableOffset {
     /// Parses an offset in the format of the Java connector.
-    pub fn from_json(offset: &Json) -> TableOffset {
+    pub(crate) fn from_json(offset: &Json) -> TableOffset {
         let timestamp_us = offset["timestamp"].as_i64().map(|ms| {
             // These are the nanoseconds of the whole second, not only those below the milliseconds.
             match offset["timestamp_nanos"].as_i64() {
@@ -91,7 +91,7 @@ impl TableOffset {
     }
 
     /// The offset in the format of the Java connector.
-    pub fn to_json(self) -> Json {
+    pub(crate) fn to_json(self) -> Json {
         let mut offset = json!({});
         if let Some(incrementing) = self.incrementing {
             offset["incrementing"] = incrementing.into();
@@ -106,7 +106,7 @@ impl TableOffset {
 
 /// How new rows are found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Criteria {
+pub(crate) struct Criteria {
     pub dialect: Dialect,
     /// The column with an increasing number.
     pub incrementing: Option<String>,
@@ -120,24 +120,24 @@ pub struct Criteria {
 
 /// Columns whose local times are compared as instants. The database would convert them in the session's zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConvertedColumns {
+pub(crate) struct ConvertedColumns {
     pub names: Vec<String>,
     pub zone: Zone,
 }
 
 impl Criteria {
     /// Whether all rows are read each time.
-    pub fn is_bulk(&self) -> bool {
+    pub(crate) fn is_bulk(&self) -> bool {
         self.incrementing.is_none() && self.timestamps.is_empty()
     }
 
     /// Whether a name in the settings refers to a column. MySQL's column names are case-insensitive.
-    pub fn matches_column(&self, name: &str, column: &str) -> bool {
+    pub(crate) fn matches_column(&self, name: &str, column: &str) -> bool {
         name == column || self.dialect == Dialect::MySql && name.to_lowercase() == column.to_lowercase()
     }
 
     /// The query for the rows between two positions. Their order allows reading to stop anywhere.
-    pub fn query(
+    pub(crate) fn query(
         &self,
         select: &str,
         table: Option<&TableId>,
@@ -160,7 +160,12 @@ impl Criteria {
     ///
     /// With both columns, a row is new if its time is later, or equal with a higher number. The time finds updated
     /// rows, and the number distinguishes rows with the same time.
-    pub fn range(&self, table: Option<&TableId>, at: TableOffset, until: TableOffset) -> (String, String) {
+    pub(crate) fn range(
+        &self,
+        table: Option<&TableId>,
+        at: TableOffset,
+        until: TableOffset,
+    ) -> (String, String) {
         let dialect = self.dialect;
         let time = self.time(table);
         let after = dialect.instant(at.timestamp_us.unwrap_or(0));
@@ -178,7 +183,7 @@ impl Criteria {
     }
 
     /// The condition for the row from which a position was taken.
-    pub fn at(&self, position: TableOffset) -> String {
+    pub(crate) fn at(&self, position: TableOffset) -> String {
         let time = self.dialect.instant(position.timestamp_us.unwrap_or(0));
         let condition = format!("{} = {time}", self.time(None));
         match self.incrementing.as_deref().zip(position.incrementing) {
@@ -188,7 +193,7 @@ impl Criteria {
     }
 
     /// The condition for the rows in a range of times.
-    pub fn within(&self, range: TimeRange) -> String {
+    pub(crate) fn within(&self, range: TimeRange) -> String {
         let time = self.time(None);
         let [after, until] = [range.after_us, range.until_us].map(|us| self.dialect.instant(us));
         format!("{time} > {after} AND {time} <= {until}")
@@ -227,7 +232,7 @@ impl Criteria {
 
 /// A table or query, and how far it has been read.
 #[derive(Debug)]
-pub struct TableQuery {
+pub(crate) struct TableQuery {
     /// `None` for a query.
     pub table: Option<TableId>,
     /// The query for all rows.
@@ -243,7 +248,7 @@ pub struct TableQuery {
 
 impl TableQuery {
     /// Restricts a query for all rows to the new ones, up to a position.
-    pub fn query(&self, select: &str, until: TableOffset) -> String {
+    pub(crate) fn query(&self, select: &str, until: TableOffset) -> String {
         self.criteria
             .query(select, self.table.as_ref(), self.position, until, &self.suffix)
     }
@@ -253,7 +258,7 @@ impl TableQuery {
 ///
 /// # Errors
 /// [`ConnectError::Refused`] if it is no whole number of 64 bits.
-pub fn whole(column: &str, text: Option<&str>) -> Result<i64, ConnectError> {
+pub(crate) fn whole(column: &str, text: Option<&str>) -> Result<i64, ConnectError> {
     text.and_then(|text| text.parse().ok()).ok_or_else(|| {
         let value = text.unwrap_or("null");
         ConnectError::Refused(format!(

@@ -17,20 +17,20 @@ use crate::jdbc::dialect::{Address, Dialect};
 
 /// A connection.
 #[derive(Debug)]
-pub enum Database {
+pub(crate) enum Database {
     Postgres(crate::postgres::Connection),
     MySql(Box<mysql::Session>),
 }
 
 /// The state of the wait for open transactions, for one table or query.
 #[derive(Debug, Default)]
-pub struct WaitState {
+pub(crate) struct WaitState {
     postgres: Watermark,
     mysql: mysql::WaitState,
 }
 
 impl Database {
-    pub async fn open(address: &Address) -> Result<Database, ConnectError> {
+    pub(crate) async fn open(address: &Address) -> Result<Database, ConnectError> {
         Ok(match address {
             Address::Postgres(address) => {
                 Database::Postgres(crate::postgres::Connection::open(address, false).await?)
@@ -39,7 +39,7 @@ impl Database {
         })
     }
 
-    pub fn dialect(&self) -> Dialect {
+    pub(crate) fn dialect(&self) -> Dialect {
         match self {
             Database::Postgres(_) => Dialect::Postgres,
             Database::MySql(_) => Dialect::MySql,
@@ -47,7 +47,7 @@ impl Database {
     }
 
     /// Why rows could be missed.
-    pub async fn warnings(&mut self) -> Result<Vec<String>, ConnectError> {
+    pub(crate) async fn warnings(&mut self) -> Result<Vec<String>, ConnectError> {
         match self {
             Database::Postgres(_) => Ok(Vec::new()),
             Database::MySql(session) => session.warnings().await,
@@ -55,7 +55,7 @@ impl Database {
     }
 
     /// All existing tables, ordered by name.
-    pub async fn into_tables(self, settings: &Settings) -> Result<Vec<TableId>, ConnectError> {
+    pub(crate) async fn into_tables(self, settings: &Settings) -> Result<Vec<TableId>, ConnectError> {
         match self {
             Database::Postgres(mut connection) => postgres::tables(&mut connection, settings).await,
             Database::MySql(session) => session.into_tables(settings).await,
@@ -63,7 +63,7 @@ impl Database {
     }
 
     /// The current columns.
-    pub async fn describe(
+    pub(crate) async fn describe(
         &mut self,
         selection: &TableQuery,
         mapping: TypeMapping,
@@ -75,7 +75,7 @@ impl Database {
     }
 
     /// Reads the server's clock.
-    pub async fn clock(&mut self) -> Result<ServerClock, ConnectError> {
+    pub(crate) async fn clock(&mut self) -> Result<ServerClock, ConnectError> {
         let texts = match self {
             Database::Postgres(connection) => {
                 let rows = connection.rows(postgres::CLOCK).await?;
@@ -98,7 +98,11 @@ impl Database {
     }
 
     /// Whether the selection that was described last has a row with a condition.
-    pub async fn has_row(&mut self, selection: &TableQuery, condition: &str) -> Result<bool, ConnectError> {
+    pub(crate) async fn has_row(
+        &mut self,
+        selection: &TableQuery,
+        condition: &str,
+    ) -> Result<bool, ConnectError> {
         let sql = format!(
             "SELECT 1 FROM ({}\n) AS polled WHERE {condition} LIMIT 1",
             selection.select
@@ -111,7 +115,7 @@ impl Database {
 
     /// Starts the query for the new rows of the selection that was described last, or returns a pause if open
     /// transactions have to end first. Writers take no time below `until_us` any more.
-    pub async fn begin(
+    pub(crate) async fn begin(
         &mut self,
         selection: &TableQuery,
         columns: &[Column],
@@ -140,7 +144,7 @@ impl Database {
     }
 
     /// Puts the values of the next row into `values`; returns whether there was one.
-    pub async fn next(&mut self, values: &mut Vec<Option<Bytes>>) -> Result<bool, ConnectError> {
+    pub(crate) async fn next(&mut self, values: &mut Vec<Option<Bytes>>) -> Result<bool, ConnectError> {
         values.clear();
         let row = match self {
             Database::Postgres(connection) => connection.next().await?.map(|row| values.extend(row.values())),

@@ -9,7 +9,7 @@ use crate::postgres::text_parser::{TextParser, TimeUnit, declared_numeric, oid};
 
 /// A column, with its data from the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CatalogColumn {
+pub(crate) struct CatalogColumn {
     /// The type's object id.
     pub type_oid: u32,
     /// Length or precision, in the type's packed form.
@@ -22,7 +22,7 @@ pub struct CatalogColumn {
 
 /// `numeric.mapping`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NumericMapping {
+pub(crate) enum NumericMapping {
     /// All become Decimal.
     Decimal,
     /// Whole numbers of up to 18 digits become integers.
@@ -35,7 +35,7 @@ pub enum NumericMapping {
 
 /// How a table's values are mapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TypeMapping {
+pub(crate) struct TypeMapping {
     /// For NUMERIC columns.
     pub numerics: NumericMapping,
     /// `None` for Connect's Timestamp; otherwise a number in this unit.
@@ -53,7 +53,7 @@ const DIGITS_MAX: i32 = 18;
 impl TypeMapping {
     /// The schema and parser for a type that the Java connector does not support: an array of `items`, or else text. The
     /// field is always optional, so that a schema which gains it stays compatible.
-    pub fn extra_field(&self, items: Option<&CatalogColumn>) -> (Schema, TextParser) {
+    pub(crate) fn extra_field(&self, items: Option<&CatalogColumn>) -> (Schema, TextParser) {
         let text = || (Schema::new(Kind::String), TextParser::Text);
         let (schema, reading) = match items.map(|items| self.field(items).unwrap_or_else(text)) {
             Some((schema, reading)) => (
@@ -66,7 +66,7 @@ impl TypeMapping {
     }
 
     /// Lets a parser of timestamps without a time zone read them in `db.timezone`.
-    pub fn local_timestamps(&self, parser: Parser) -> Parser {
+    pub(crate) fn local_timestamps(&self, parser: Parser) -> Parser {
         match self.zone == Zone::UTC {
             true => parser,
             false => Parser::LocalTimestamp(
@@ -78,7 +78,7 @@ impl TypeMapping {
     }
 
     /// A column's schema, and how to read it; `None` for types that the Java connector does not support either.
-    pub fn field(&self, column: &CatalogColumn) -> Option<(Schema, TextParser)> {
+    pub(crate) fn field(&self, column: &CatalogColumn) -> Option<(Schema, TextParser)> {
         let (schema, reading) = match column.type_oid {
             oid::BOOL => (Schema::new(Kind::Boolean), TextParser::Boolean),
             oid::INT2 => (Schema::new(Kind::Int16), TextParser::Int),
@@ -113,7 +113,7 @@ impl TypeMapping {
     }
 
     /// For a timestamp.
-    pub fn timestamp(&self) -> (Schema, TextParser) {
+    pub(crate) fn timestamp(&self) -> (Schema, TextParser) {
         match self.timestamps {
             None => (
                 Schema::logical(Kind::Int64, logical::TIMESTAMP),
@@ -124,7 +124,7 @@ impl TypeMapping {
     }
 
     /// For a decimal with this precision and scale, if it declares them.
-    pub fn numeric(&self, declared: Option<(i32, i32)>) -> (Schema, TextParser) {
+    pub(crate) fn numeric(&self, declared: Option<(i32, i32)>) -> (Schema, TextParser) {
         let (precision, scale) = declared.unwrap_or((0, SCALE_UNDECLARED));
         let declared = declared.is_some();
         let double = (Schema::new(Kind::Float64), TextParser::Float);

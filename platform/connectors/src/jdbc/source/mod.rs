@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::backend_watch::BackendWatch;
 use self::clock::{ClockLimit, LocalClock, ZONE_HINT, parse_zone};
-pub use self::criteria::TableId;
+pub(crate) use self::criteria::TableId;
 use self::criteria::{Criteria, TableOffset, TableQuery};
 use self::database::{Database, WaitState};
 use self::mapping::{NumericMapping, TypeMapping};
@@ -50,7 +50,7 @@ const TABLE_TYPES_HINT: &str =
 
 /// A task, for some tables or one query.
 #[derive(Debug)]
-pub struct JdbcSource {
+pub(crate) struct JdbcSource {
     address: Address,
     database: Database,
     watch: BackendWatch,

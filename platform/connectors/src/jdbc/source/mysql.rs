@@ -32,7 +32,7 @@ use crate::postgres::text_parser::TextParser;
 const BUCKETS: u32 = 1 << 16;
 
 /// The query for [`ServerClock::from_times`](super::clock::ServerClock::from_times).
-pub const CLOCK: &str = "SELECT UTC_TIMESTAMP(6), \
+pub(crate) const CLOCK: &str = "SELECT UTC_TIMESTAMP(6), \
     CONVERT_TZ(UTC_TIMESTAMP(6) - INTERVAL 1 HOUR, '+00:00', @@global.time_zone), \
     CONVERT_TZ(UTC_TIMESTAMP(6), '+00:00', @@global.time_zone), \
     CONVERT_TZ(UTC_TIMESTAMP(6) + INTERVAL 1 HOUR, '+00:00', @@global.time_zone)";
@@ -42,7 +42,7 @@ const ACCESS_DENIED: u16 = 1227;
 
 /// A connection.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub connection: Connection,
     address: Address,
     /// The columns of the selection that was described last.
@@ -53,7 +53,7 @@ pub struct Session {
 
 /// The state of the wait for one table or query.
 #[derive(Debug, Default)]
-pub struct WaitState {
+pub(crate) struct WaitState {
     /// The noted end, and a time after it was noted.
     end: Option<(TableOffset, Instant)>,
     have_statements_ended: bool,
@@ -61,7 +61,7 @@ pub struct WaitState {
 }
 
 impl Session {
-    pub async fn open(address: &Address) -> Result<Session, ConnectError> {
+    pub(crate) async fn open(address: &Address) -> Result<Session, ConnectError> {
         let mut connection = Connection::open(address).await?;
         connection
             .run("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
@@ -74,7 +74,7 @@ impl Session {
         })
     }
 
-    pub async fn warnings(&mut self) -> Result<Vec<String>, ConnectError> {
+    pub(crate) async fn warnings(&mut self) -> Result<Vec<String>, ConnectError> {
         // This table needs the same right as the list of statements, which is silently shorter without it.
         match self
             .connection
@@ -93,7 +93,7 @@ impl Session {
 
     /// The tables of the databases in `catalog.pattern`. Without it, those of the URL's database, and those that the
     /// settings name with their database.
-    pub async fn into_tables(mut self, settings: &Settings) -> Result<Vec<TableId>, ConnectError> {
+    pub(crate) async fn into_tables(mut self, settings: &Settings) -> Result<Vec<TableId>, ConnectError> {
         let mut kinds = vec!["NULL"];
         for kind in settings.list("table.types") {
             kinds.push(match kind.to_ascii_uppercase().as_str() {
@@ -131,7 +131,7 @@ impl Session {
         Ok(rows.iter().filter_map(table).collect())
     }
 
-    pub async fn describe(
+    pub(crate) async fn describe(
         &mut self,
         selection: &TableQuery,
         mapping: TypeMapping,
@@ -181,7 +181,7 @@ impl Session {
     }
 
     /// Takes the next steps of the wait.
-    pub async fn advance_watermark(
+    pub(crate) async fn advance_watermark(
         &mut self,
         selection: &TableQuery,
         until_us: Option<i64>,
@@ -377,7 +377,11 @@ impl Session {
     }
 
     /// Starts the query for the rows up to a position.
-    pub async fn start(&mut self, selection: &TableQuery, until: TableOffset) -> Result<(), ConnectError> {
+    pub(crate) async fn start(
+        &mut self,
+        selection: &TableQuery,
+        until: TableOffset,
+    ) -> Result<(), ConnectError> {
         // The text of a FLOAT has only six digits. A stored BIT comes as bytes, and a computed one as digits.
         let zero = |column: &mysql::Column| match column.kind {
             Sql::MYSQL_TYPE_FLOAT => Some("0e0"),

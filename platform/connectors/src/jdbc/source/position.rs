@@ -17,11 +17,11 @@ use super::criteria::TableOffset;
 const ZONE_OFFSET: &str = "klamm.zone.offset.seconds";
 
 /// In an offset: the table's records have had the columns that the Java connector leaves out.
-pub const EXTRA_TYPES: &str = "klamm.extra.types";
+pub(crate) const EXTRA_TYPES: &str = "klamm.extra.types";
 
 /// Where a task has its first position from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PositionOrigin {
+pub(crate) enum PositionOrigin {
     /// `timestamp.initial`.
     Settings,
     /// An offset, with its [`ZONE_OFFSET`].
@@ -29,7 +29,7 @@ pub enum PositionOrigin {
 }
 
 impl PositionOrigin {
-    pub fn of_offset(offset: Option<&Json>) -> PositionOrigin {
+    pub(crate) fn of_offset(offset: Option<&Json>) -> PositionOrigin {
         offset.map_or(PositionOrigin::Settings, |offset| PositionOrigin::Stored {
             zone_offset_us: offset[ZONE_OFFSET]
                 .as_i64()
@@ -40,7 +40,7 @@ impl PositionOrigin {
 
 /// The time by which rows are ordered: the first of the listed columns that is not null.
 #[derive(Debug)]
-pub struct TimeKey {
+pub(crate) struct TimeKey {
     /// In the order of the setting.
     columns: Vec<KeyColumn>,
     /// `db.timezone`.
@@ -56,7 +56,7 @@ struct KeyColumn {
 
 impl TimeKey {
     /// Takes the indexes of the listed columns; `None` if there are none.
-    pub fn new(columns: &[Column], listed: &[usize], zone: Zone) -> Option<TimeKey> {
+    pub(crate) fn new(columns: &[Column], listed: &[usize], zone: Zone) -> Option<TimeKey> {
         let column = |&at: &usize| KeyColumn {
             at,
             name: columns[at].name.clone(),
@@ -67,16 +67,16 @@ impl TimeKey {
     }
 
     /// Whether its values are local times, and not instants.
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.columns.iter().all(|column| column.time.is_local)
     }
 
-    pub fn has_local_columns(&self) -> bool {
+    pub(crate) fn has_local_columns(&self) -> bool {
         self.columns.iter().any(|column| column.time.is_local)
     }
 
     /// The columns whose local times have to become instants, since others have a time zone.
-    pub fn converted_columns(&self) -> Vec<String> {
+    pub(crate) fn converted_columns(&self) -> Vec<String> {
         let columns = self
             .columns
             .iter()
@@ -85,7 +85,7 @@ impl TimeKey {
     }
 
     /// Rounds a time down to one that the columns can hold. Until the next one, more rows can get this time.
-    pub fn floor_us(&self, us: i64) -> i64 {
+    pub(crate) fn floor_us(&self, us: i64) -> i64 {
         let units = self.columns.iter().map(|column| column.time.unit_us);
         // A date beside a timestamp must not hold up all rows for a day.
         let unit_us = units.filter(|unit_us| *unit_us < DAY_US).max().unwrap_or(DAY_US);
@@ -96,7 +96,7 @@ impl TimeKey {
     ///
     /// # Errors
     /// [`ConnectError::Config`] if it is no time.
-    pub fn of_row(&self, row: &[Option<Bytes>]) -> Result<i64, ConnectError> {
+    pub(crate) fn of_row(&self, row: &[Option<Bytes>]) -> Result<i64, ConnectError> {
         let mut values = self.columns.iter();
         let first = values.find_map(|column| Some((column, row.get(column.at)?.as_ref()?)));
         let Some((column, value)) = first else {
@@ -122,7 +122,7 @@ impl TimeKey {
     ///
     /// An offset without a [`ZONE_OFFSET`] is an instant if the Java connector has stored it. Klamm stores a local time that
     /// way while `db.timezone` is UTC. And up to 0.4.0, views and queries computed their local times in UTC.
-    pub fn candidates_us(&self, us: i64, origin: PositionOrigin, server: ServerClock) -> Vec<i64> {
+    pub(crate) fn candidates_us(&self, us: i64, origin: PositionOrigin, server: ServerClock) -> Vec<i64> {
         let offsets = match origin {
             _ if !self.is_local() => vec![0],
             PositionOrigin::Settings => vec![offset_us(self.zone, us)],
@@ -145,7 +145,7 @@ impl TimeKey {
     }
 
     /// The offset for a position.
-    pub fn stored(&self, mut position: TableOffset) -> Json {
+    pub(crate) fn stored(&self, mut position: TableOffset) -> Json {
         let is_ambiguous = self.is_local() && (self.zone != Zone::UTC || self.is_computed());
         let Some(us) = position.timestamp_us.as_mut().filter(|_| is_ambiguous) else {
             return position.to_json();

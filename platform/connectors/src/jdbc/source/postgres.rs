@@ -31,7 +31,7 @@ const WRITERS: &str = "WITH locks AS MATERIALIZED (SELECT pid, relation, mode, v
      AND d.classid = 'pg_class'::regclass AND d.refobjid IN (TABLE own)))";
 
 /// The query for [`ServerClock::from_times`](super::clock::ServerClock::from_times). The session has the server's zone.
-pub const CLOCK: &str = "SELECT now(), (now() - INTERVAL '1 hour')::timestamp, now()::timestamp, \
+pub(crate) const CLOCK: &str = "SELECT now(), (now() - INTERVAL '1 hour')::timestamp, now()::timestamp, \
      (now() + INTERVAL '1 hour')::timestamp";
 
 /// Whether the column `a` has no nulls. Older rows may break a constraint that is NOT VALID, the rows of child tables one
@@ -40,7 +40,10 @@ const HAS_NO_NULLS: &str = "a.attnotnull AND c.relkind <> 'f' AND NOT EXISTS (SE
      WHERE n.conrelid = a.attrelid AND n.contype = 'n' AND a.attnum = ANY (n.conkey) AND (NOT n.convalidated OR n.connoinherit))";
 
 /// All existing tables, ordered by name.
-pub async fn tables(connection: &mut Connection, settings: &Settings) -> Result<Vec<TableId>, ConnectError> {
+pub(crate) async fn tables(
+    connection: &mut Connection,
+    settings: &Settings,
+) -> Result<Vec<TableId>, ConnectError> {
     let mut kinds = Vec::new();
     for kind in settings.list("table.types") {
         kinds.push(match kind.to_ascii_uppercase().as_str() {
@@ -78,7 +81,7 @@ pub async fn tables(connection: &mut Connection, settings: &Settings) -> Result<
 }
 
 /// Describes the columns. A query without rows gives their names and types, and the catalog gives the rest.
-pub async fn describe(
+pub(crate) async fn describe(
     connection: &mut Connection,
     selection: &TableQuery,
     mapping: TypeMapping,
@@ -221,7 +224,7 @@ fn time_type(column: &CatalogColumn, is_computed: bool) -> TimeType {
 }
 
 /// Starts the query for the rows up to a position.
-pub async fn start(
+pub(crate) async fn start(
     connection: &mut Connection,
     selection: &TableQuery,
     columns: &[Column],
@@ -266,7 +269,7 @@ fn adds_nulls(query: &str) -> bool {
 }
 
 /// Queries the current end of the rows and their writers, and advances the watermark.
-pub async fn advance_watermark(
+pub(crate) async fn advance_watermark(
     connection: &mut Connection,
     selection: &TableQuery,
     until_us: Option<i64>,

@@ -24,7 +24,7 @@ use crate::postgres::text_parser::TextParser;
 
 /// The schema of the rows. Kept while the columns do not change, so that all records share it.
 #[derive(Debug)]
-pub struct RowSchema {
+pub(crate) struct RowSchema {
     columns: Vec<Column>,
     schema: Arc<Schema>,
     /// The index of the column with an increasing number.
@@ -34,7 +34,7 @@ pub struct RowSchema {
 
 /// Whether records have the columns whose types the Java connector leaves out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExtraTypes {
+pub(crate) enum ExtraTypes {
     Included,
     /// By the settings, or because no offset tells whether the table was read without them.
     Excluded,
@@ -44,7 +44,7 @@ pub enum ExtraTypes {
 
 /// One table, or query.
 #[derive(Debug)]
-pub struct TableReader {
+pub(crate) struct TableReader {
     pub selection: TableQuery,
     pub mapping: TypeMapping,
     pub extra_types: ExtraTypes,
@@ -67,7 +67,7 @@ pub struct TableReader {
 
 impl TableReader {
     /// Starts the query for new rows, or returns a pause if open transactions have to end first.
-    pub async fn begin(&mut self, database: &mut Database) -> Result<Option<Duration>, ConnectError> {
+    pub(crate) async fn begin(&mut self, database: &mut Database) -> Result<Option<Duration>, ConnectError> {
         let columns = database.describe(&self.selection, self.mapping).await?;
         if let Some(name) = &mut self.selection.criteria.incrementing
             && name.is_empty()
@@ -128,7 +128,7 @@ impl TableReader {
     }
 
     /// Reads up to a number of rows; returns whether these were all.
-    pub async fn read(
+    pub(crate) async fn read(
         &mut self,
         database: &mut Database,
         watch: &BackendWatch,
@@ -200,7 +200,7 @@ impl TableReader {
     }
 
     /// The warnings about rows that are late, and columns that are left out.
-    pub fn warnings(&self) -> impl Iterator<Item = String> + use<> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
         let late = self.clock.has_waiting_rows.then(|| {
             format!(
                 "rows for {} are late, because their {} is in the future. If the column has another time zone, set db.timezone",

@@ -5,7 +5,7 @@ use klamm_connect_runtime::settings::{Setting, Type};
 
 use crate::jdbc::dialect::DIALECT_NAMES;
 
-pub const SOURCE: &[Setting] = &[
+pub(crate) const SOURCE: &[Setting] = &[
     Setting::required("connection.url", Type::Text, "The database: jdbc:postgresql://HOST:PORT/DATABASE, or the same with mysql or mariadb."),
     Setting::new("connection.user", Type::Text, "", "The role to log in as."),
     Setting::new("connection.password", Type::Password, "", "Its password."),
@@ -81,7 +81,7 @@ pub const SOURCE: &[Setting] = &[
 ];
 
 /// The other names of the Java connector.
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect(
         "max.buffer.size poll.linger.ms",
         "rows are written as they are read",

@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The position up to which to read, or the pause before the next poll while writers have to end first.
-pub type WatermarkResult = Result<TableOffset, Duration>;
+pub(crate) type WatermarkResult = Result<TableOffset, Duration>;
 
 /// A position that waits for writers.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ struct PendingWatermark {
 
 /// Tracks the watermark of one table or query.
 #[derive(Debug, Default)]
-pub struct Watermark(Option<PendingWatermark>);
+pub(crate) struct Watermark(Option<PendingWatermark>);
 
 impl Watermark {
     /// Takes the current end of the table and its writers; returns the position up to which to read. In the log, `hint`
@@ -41,7 +41,7 @@ impl Watermark {
     ///
     /// # Errors
     /// The pause before the next poll, while writers have to end first.
-    pub fn advance_watermark(
+    pub(crate) fn advance_watermark(
         &mut self,
         end: TableOffset,
         writers: &str,

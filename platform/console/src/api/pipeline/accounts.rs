@@ -19,16 +19,16 @@ const READ: i32 = 1 << 3;
 
 /// The routes that the console is served beside.
 #[derive(Clone)]
-pub struct AdminRoutes(Router);
+pub(crate) struct AdminRoutes(Router);
 
 impl AdminRoutes {
-    pub fn new(routes: Router) -> AdminRoutes {
+    pub(crate) fn new(routes: Router) -> AdminRoutes {
         AdminRoutes(routes.layer(axum::Extension(User("klamm-console".into()))))
     }
 }
 
 /// Null where the console runs without an admin port.
-pub async fn list(visitor: &Visitor, AdminRoutes(routes): &AdminRoutes) -> Value {
+pub(crate) async fn list(visitor: &Visitor, AdminRoutes(routes): &AdminRoutes) -> Value {
     let listed = service_json(Some(routes), Method::GET, "/health/accounts", None).await;
     let mut listed = listed.unwrap_or_default();
     let losses = items(&listed["parts"]).flat_map(|part| items(&part["account"]["left_out"]));
@@ -46,7 +46,7 @@ pub async fn list(visitor: &Visitor, AdminRoutes(routes): &AdminRoutes) -> Value
 }
 
 /// Adds a node for each cluster that visible topics mirror, and gives the nodes their accounts.
-pub fn add(graph: &mut Graph, listed: &Value) {
+pub(crate) fn add(graph: &mut Graph, listed: &Value) {
     let mut accounts = BTreeMap::new();
     for part in items(&listed["parts"]) {
         let (Some(kind), Some(name)) = (part["part"].as_str(), part["name"].as_str()) else {

@@ -18,14 +18,14 @@ use crate::failure::ApiError;
 /// The work for the `topics.regex` of all sinks together. Beyond it, a sink shows the topics that it has used.
 const REGEX_STEPS_MAX: usize = 16 << 20;
 
-pub struct ListedConnector {
+pub(crate) struct ListedConnector {
     name: String,
     status: Value,
     settings: Value,
     used_topics: BTreeSet<String>,
 }
 
-pub async fn list(connect: Option<&Router>) -> Result<Vec<ListedConnector>, ApiError> {
+pub(crate) async fn list(connect: Option<&Router>) -> Result<Vec<ListedConnector>, ApiError> {
     let path = "/connectors?expand=status&expand=info";
     let Value::Object(listed) = service_json(connect, Method::GET, path, None).await? else {
         return Ok(Vec::new());
@@ -48,7 +48,7 @@ pub async fn list(connect: Option<&Router>) -> Result<Vec<ListedConnector>, ApiE
     Ok(connectors)
 }
 
-pub fn add(graph: &mut Graph, connectors: &[ListedConnector], groups: &mut GroupReaders) {
+pub(crate) fn add(graph: &mut Graph, connectors: &[ListedConnector], groups: &mut GroupReaders) {
     let regex_steps = StepLimit::new(REGEX_STEPS_MAX);
     for connector in connectors {
         let kind = match connector.status["type"].as_str() {

@@ -10,7 +10,7 @@ use klamm_protocol::Str;
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeKind {
+pub(crate) enum NodeKind {
     Topic,
     Source,
     Sink,
@@ -43,7 +43,7 @@ impl NodeKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum NodeState {
+pub(crate) enum NodeState {
     Running,
     Failed,
     Paused,
@@ -62,14 +62,14 @@ pub enum NodeState {
 
 /// The records that a group has not processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct NodeLag {
+pub(crate) struct NodeLag {
     pub lag: i64,
     /// Otherwise `lag` is a lower bound.
     pub is_complete: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub struct GraphNode {
+pub(crate) struct GraphNode {
     pub id: String,
     kind: &'static str,
     name: String,
@@ -84,7 +84,7 @@ pub struct GraphNode {
 }
 
 impl GraphNode {
-    pub fn new(kind: NodeKind, name: &str, state: NodeState) -> GraphNode {
+    pub(crate) fn new(kind: NodeKind, name: &str, state: NodeState) -> GraphNode {
         GraphNode {
             id: kind.id(name),
             kind: kind.name(),
@@ -107,7 +107,7 @@ struct GraphEdge {
 
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum PipelinePart {
+pub(crate) enum PipelinePart {
     Connect,
     Sql,
     Groups,
@@ -116,7 +116,7 @@ pub enum PipelinePart {
 
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum GapReason {
+pub(crate) enum GapReason {
     /// This broker runs without the part.
     Off,
     Forbidden,
@@ -128,14 +128,14 @@ pub enum GapReason {
 
 /// A part whose nodes are missing from the graph.
 #[derive(Debug, Serialize)]
-pub struct Gap {
+pub(crate) struct Gap {
     part: PipelinePart,
     reason: GapReason,
     problem: Option<String>,
 }
 
 impl Gap {
-    pub fn new(part: PipelinePart, reason: GapReason) -> Gap {
+    pub(crate) fn new(part: PipelinePart, reason: GapReason) -> Gap {
         Gap {
             part,
             reason,
@@ -143,7 +143,7 @@ impl Gap {
         }
     }
 
-    pub fn failed(part: PipelinePart, problem: String) -> Gap {
+    pub(crate) fn failed(part: PipelinePart, problem: String) -> Gap {
         Gap {
             problem: Some(problem),
             ..Gap::new(part, GapReason::Failed)
@@ -152,7 +152,7 @@ impl Gap {
 }
 
 #[derive(Debug, Serialize)]
-pub struct PipelineJson {
+pub(crate) struct PipelineJson {
     nodes: Vec<GraphNode>,
     edges: BTreeSet<GraphEdge>,
     gaps: Vec<Gap>,
@@ -164,7 +164,7 @@ struct VisibleTopic {
 }
 
 /// The pipeline while it is put together.
-pub struct Graph {
+pub(crate) struct Graph {
     topics: BTreeMap<String, VisibleTopic>,
     /// By their ids.
     nodes: BTreeMap<String, GraphNode>,
@@ -174,7 +174,7 @@ pub struct Graph {
 
 impl Graph {
     /// A graph of the topics that the visitor may see. An internal topic gets its node only with an edge.
-    pub fn new(topics: &BTreeMap<Str, Arc<TopicMetadata>>) -> Graph {
+    pub(crate) fn new(topics: &BTreeMap<Str, Arc<TopicMetadata>>) -> Graph {
         let mut graph = Graph {
             topics: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -194,48 +194,48 @@ impl Graph {
         graph
     }
 
-    pub fn has_topic(&self, name: &str) -> bool {
+    pub(crate) fn has_topic(&self, name: &str) -> bool {
         self.topics.contains_key(name)
     }
 
     /// Whether the topic is visible, and not internal.
-    pub fn has_user_topic(&self, name: &str) -> bool {
+    pub(crate) fn has_user_topic(&self, name: &str) -> bool {
         self.topics.get(name).is_some_and(|topic| !topic.is_internal)
     }
 
-    pub fn user_topics(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn user_topics(&self) -> impl Iterator<Item = &str> {
         let topics = self.topics.iter().filter(|(_, topic)| !topic.is_internal);
         topics.map(|(name, _)| name.as_str())
     }
 
-    pub fn add_node(&mut self, node: GraphNode) {
+    pub(crate) fn add_node(&mut self, node: GraphNode) {
         self.nodes.insert(node.id.clone(), node);
     }
 
-    pub fn nodes_mut(&mut self) -> impl Iterator<Item = &mut GraphNode> {
+    pub(crate) fn nodes_mut(&mut self) -> impl Iterator<Item = &mut GraphNode> {
         self.nodes.values_mut()
     }
 
-    pub fn add_gap(&mut self, gap: Gap) {
+    pub(crate) fn add_gap(&mut self, gap: Gap) {
         self.gaps.push(gap);
     }
 
-    pub fn add_input(&mut self, reader: &GraphNode, topic: &str) {
+    pub(crate) fn add_input(&mut self, reader: &GraphNode, topic: &str) {
         let from = self.topic_node(topic);
         self.add_edge(from, reader.id.clone(), false);
     }
 
-    pub fn add_output(&mut self, writer: &GraphNode, topic: &str) {
+    pub(crate) fn add_output(&mut self, writer: &GraphNode, topic: &str) {
         let to = self.topic_node(topic);
         self.add_edge(writer.id.clone(), to, false);
     }
 
-    pub fn add_dead_letters(&mut self, sink: &GraphNode, topic: &str) {
+    pub(crate) fn add_dead_letters(&mut self, sink: &GraphNode, topic: &str) {
         let to = self.topic_node(topic);
         self.add_edge(sink.id.clone(), to, true);
     }
 
-    pub fn into_json(self) -> PipelineJson {
+    pub(crate) fn into_json(self) -> PipelineJson {
         PipelineJson {
             nodes: self.nodes.into_values().collect(),
             edges: self.edges,

@@ -4,11 +4,11 @@
 //! cannot be asked leaves a [`Gap`], and the rest is still returned. The page chooses which nodes to draw, and asks
 //! [`rates`] only for those. It also adds the Iceberg tables, which the binary reports.
 
-pub mod accounts;
+pub(crate) mod accounts;
 mod connectors;
 mod graph;
 mod queries;
-pub mod rates;
+pub(crate) mod rates;
 mod readers;
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::failure::ApiError;
 /// How long Connect and SQL may take to respond.
 const SERVICE_TIME_LIMIT: Duration = Duration::from_secs(10);
 
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     State(shared): State<ApiState>,
     Extension(markers): Extension<MarkerCache>,

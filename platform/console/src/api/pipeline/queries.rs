@@ -12,12 +12,12 @@ use crate::api::parts::{items, service_json};
 use crate::failure::ApiError;
 
 /// The responses to the three statements, in their order.
-pub async fn list(sql: Option<&Router>) -> Result<Value, ApiError> {
+pub(crate) async fn list(sql: Option<&Router>) -> Result<Value, ApiError> {
     let statements = json!({ "ksql": "LIST STREAMS; LIST TABLES; LIST QUERIES EXTENDED;" });
     service_json(sql, Method::POST, "/ksql", Some(statements)).await
 }
 
-pub fn add(graph: &mut Graph, listed: &Value, groups: &mut GroupReaders) {
+pub(crate) fn add(graph: &mut Graph, listed: &Value, groups: &mut GroupReaders) {
     let sources = items(&listed[0]["streams"]).chain(items(&listed[1]["tables"]));
     let topics: BTreeMap<&str, &str> = sources
         .filter_map(|source| source["name"].as_str().zip(source["topic"].as_str()))

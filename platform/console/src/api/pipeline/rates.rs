@@ -44,18 +44,18 @@ struct EndSample {
 /// The recent end offsets of partitions, by topic id and partition, the oldest first. Clones share them. A visitor gets
 /// a rate only for a partition whose end the brokers have told that visitor.
 #[derive(Clone, Default)]
-pub struct RateSamples(Arc<Mutex<SamplesByPartition>>);
+pub(crate) struct RateSamples(Arc<Mutex<SamplesByPartition>>);
 
 type SamplesByPartition = BTreeMap<(Uuid, i32), VecDeque<EndSample>>;
 
 #[derive(Debug, Deserialize)]
-pub struct RateParams {
+pub(crate) struct RateParams {
     /// Names, separated by commas.
     #[serde(default)]
     topics: String,
 }
 
-pub async fn show(
+pub(crate) async fn show(
     visitor: Visitor,
     Extension(markers): Extension<MarkerCache>,
     Extension(samples): Extension<RateSamples>,

@@ -26,12 +26,12 @@ struct ListedGroup {
 
 /// The groups that the visitor may see.
 #[derive(Default)]
-pub struct GroupReaders {
+pub(crate) struct GroupReaders {
     by_name: BTreeMap<String, ListedGroup>,
     gap: Option<Gap>,
 }
 
-pub async fn list(visitor: &Visitor, markers: &MarkerCache) -> GroupReaders {
+pub(crate) async fn list(visitor: &Visitor, markers: &MarkerCache) -> GroupReaders {
     let gap = match timeout(LIST_TIME_LIMIT, read_groups(visitor, markers)).await {
         Ok(Ok(readers)) => return readers,
         Ok(Err(error)) => Gap::failed(PipelinePart::Groups, error.message),
@@ -70,7 +70,7 @@ async fn read_groups(visitor: &Visitor, markers: &MarkerCache) -> Result<GroupRe
 impl GroupReaders {
     /// Removes the group of a sink or a query that reads these topics, and returns its lag. The lag is `None` if the
     /// group has no position yet, and incomplete if it has none in one of the topics.
-    pub fn take_lag(&mut self, group: &str, topics: &BTreeSet<String>) -> Option<NodeLag> {
+    pub(crate) fn take_lag(&mut self, group: &str, topics: &BTreeSet<String>) -> Option<NodeLag> {
         let group = self
             .by_name
             .remove(group)
@@ -82,7 +82,7 @@ impl GroupReaders {
     }
 
     /// Adds the groups that no sink or query has taken, if they read a topic that is not internal.
-    pub fn add_rest(self, graph: &mut Graph) {
+    pub(crate) fn add_rest(self, graph: &mut Graph) {
         for mut group in self.by_name.into_values() {
             group.topics.retain(|topic| graph.has_user_topic(topic));
             if group.topics.is_empty() {

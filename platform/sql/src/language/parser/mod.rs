@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 64;
 const OPERATORS_MAX: usize = 500;
 
 /// The stack for the deepest expressions. In a debug build, a level takes up to 16 KiB.
-pub const STACK_BYTES: usize = 16 << 20;
+pub(crate) const STACK_BYTES: usize = 16 << 20;
 
 /// The maximum number of AST nodes that the parser copies. It rewrites `CASE value WHEN` as one comparison for each
 /// WHEN, which copies `value`.
@@ -27,7 +27,7 @@ const COPIES_MAX: usize = 10_000;
 
 /// The maximum number of elements in a list. It also limits the columns of a source or query, because planning compares
 /// them pairwise.
-pub const LIST_MAX: usize = 4096;
+pub(crate) const LIST_MAX: usize = 4096;
 
 /// How many statements a text may have.
 const STATEMENTS_MAX: usize = 10_000;
@@ -127,7 +127,7 @@ pub fn keywords() -> impl Iterator<Item = &'static str> {
 }
 
 /// Whether a word, in upper case, needs quotes as an identifier.
-pub fn is_reserved(word: &str) -> bool {
+pub(crate) fn is_reserved(word: &str) -> bool {
     RESERVED.binary_search(&word).is_ok()
 }
 
@@ -135,7 +135,7 @@ pub fn is_reserved(word: &str) -> bool {
 ///
 /// # Errors
 /// The first unexpected token.
-pub fn statements(text: &str) -> Result<Vec<ParsedStatement>, SyntaxError> {
+pub(crate) fn statements(text: &str) -> Result<Vec<ParsedStatement>, SyntaxError> {
     let tokens = tokens(text)?;
     let mut parser = Parser::new(text, &tokens);
     let mut found = Vec::new();
@@ -172,7 +172,7 @@ pub fn statements(text: &str) -> Result<Vec<ParsedStatement>, SyntaxError> {
 /// # Errors
 /// The first unexpected token.
 #[cfg(test)]
-pub fn expression(text: &str) -> Result<Expression, SyntaxError> {
+pub(crate) fn expression(text: &str) -> Result<Expression, SyntaxError> {
     let tokens = tokens(text)?;
     let mut parser = Parser::new(text, &tokens);
     let found = parser.expression()?;

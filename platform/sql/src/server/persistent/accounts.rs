@@ -13,7 +13,7 @@ use crate::server::processing_log::ErrorOrigin;
 use crate::server::saved_offsets::AccountsByTask;
 
 #[derive(Default)]
-pub struct TaskAccounts {
+pub(crate) struct TaskAccounts {
     /// As of the last commit that has begun.
     saved: AccountsByTask,
     /// What no transaction has yet.
@@ -27,7 +27,7 @@ pub struct TaskAccounts {
 
 impl TaskAccounts {
     /// Replaces the accounts by those of a new assignment.
-    pub fn assign(&mut self, tasks: Vec<String>, mut loaded: AccountsByTask) {
+    pub(crate) fn assign(&mut self, tasks: Vec<String>, mut loaded: AccountsByTask) {
         self.saved.clear();
         for task in tasks {
             let account = loaded.remove(&task).unwrap_or_default();
@@ -37,7 +37,7 @@ impl TaskAccounts {
 
     /// Counts an error, if it leaves its record out. A record of a repartition topic gets no position: it is deleted within
     /// a minute, and does not tell its source's offset.
-    pub fn note(&mut self, error: RecordErrorKind, origin: Option<ErrorOrigin<'_>>) {
+    pub(crate) fn note(&mut self, error: RecordErrorKind, origin: Option<ErrorOrigin<'_>>) {
         if let Some(reason) = error.left_out_as() {
             let origin = origin.filter(|origin| origin.source.is_some());
             let position = |origin: ErrorOrigin<'_>| {
@@ -48,7 +48,7 @@ impl TaskAccounts {
     }
 
     /// Adds the unsaved counts to a task, and returns its account for the transaction. `None` if nothing has changed.
-    pub fn save(&mut self, counts: &RecordCounts) -> Option<(&str, &RecordAccount)> {
+    pub(crate) fn save(&mut self, counts: &RecordCounts) -> Option<(&str, &RecordAccount)> {
         self.collect(counts);
         let (task, account) = self.saved.iter_mut().next()?;
         if self.unsaved.total() == 0 {
@@ -59,7 +59,7 @@ impl TaskAccounts {
     }
 
     /// The accounts with all counts so far.
-    pub fn present(&mut self, counts: &RecordCounts) -> AccountsByTask {
+    pub(crate) fn present(&mut self, counts: &RecordCounts) -> AccountsByTask {
         self.collect(counts);
         let mut present = self.saved.clone();
         if let Some(first) = present.values_mut().next() {

@@ -13,9 +13,9 @@ use crate::server::store::PersistentStore;
 use crate::server::watermark::{InputProgress, InputScheduler};
 
 /// Offsets to commit, each with its metadata.
-pub type OffsetCommits = BTreeMap<TopicPartition, (i64, Str)>;
+pub(crate) type OffsetCommits = BTreeMap<TopicPartition, (i64, Str)>;
 
-pub struct ActiveTask {
+pub(crate) struct ActiveTask {
     /// `None` until its state is restored.
     pub task: Option<Task>,
     pub scheduler: InputScheduler,
@@ -27,7 +27,7 @@ pub struct ActiveTask {
 
 impl ActiveTask {
     /// A task that resumes at its committed offsets, once its state is restored.
-    pub fn new(
+    pub(crate) fn new(
         mut partition_group: PartitionGroup,
         offsets: &BTreeMap<TopicPartition, CommittedOffset>,
     ) -> ActiveTask {
@@ -53,7 +53,7 @@ impl ActiveTask {
     }
 
     /// Continues with the restored state.
-    pub fn start(&mut self, task: Task, state: &mut dyn StateStore) {
+    pub(crate) fn start(&mut self, task: Task, state: &mut dyn StateStore) {
         self.scheduler.open(state);
         // A tool has moved the offsets without regard to the reorder buffer, whose
         // records would overwrite newer ones.
@@ -64,20 +64,24 @@ impl ActiveTask {
     }
 
     /// Whether it runs, and has input to process or output to finish.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         let task = self.task.as_ref();
         task.is_some_and(|task| task.is_unfinished() || self.scheduler.is_ready())
     }
 
     /// Whether it runs, and has work or input that it has yet to take.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.has_work()
             || self.task.is_some() && self.scheduler.partition_group.lag().is_some_and(|lag| lag > 0)
     }
 
     /// Writes what is pending to the task's store, and adds its offsets to a commit if anything has changed. They move
     /// past transaction markers too, so that tasks downstream see that nothing is left.
-    pub fn prepare_commit(&mut self, mut store: Option<&mut PersistentStore>, offsets: &mut OffsetCommits) {
+    pub(crate) fn prepare_commit(
+        &mut self,
+        mut store: Option<&mut PersistentStore>,
+        offsets: &mut OffsetCommits,
+    ) {
         let Some(task) = &mut self.task else { return };
         let mut none = MemoryStore::default();
         let state = state_of(store.as_deref_mut(), &mut none);
@@ -101,7 +105,7 @@ impl ActiveTask {
 }
 
 /// A task's store; a task without state gets an empty map, to which it never writes.
-pub fn state_of<'a>(
+pub(crate) fn state_of<'a>(
     store: Option<&'a mut PersistentStore>,
     none: &'a mut MemoryStore,
 ) -> &'a mut (dyn StateStore + Send) {

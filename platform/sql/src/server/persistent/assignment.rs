@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// Identifies a task: one partition of one sub-topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct TaskId {
+pub(crate) struct TaskId {
     pub part: usize,
     pub partition: i32,
 }
@@ -26,7 +26,7 @@ impl Display for TaskId {
 
 /// How soon a worker could run a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum TaskReadiness {
+pub(crate) enum TaskReadiness {
     /// The worker has a copy that may be far behind.
     Stored,
     CaughtUp,
@@ -35,20 +35,20 @@ pub enum TaskReadiness {
 
 /// A worker's role for a task: active, standby or warm-up replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TaskRole {
+pub(crate) enum TaskRole {
     Active,
     Standby,
     WarmUp,
 }
 
 /// The tasks that a worker runs or has local state for.
-pub type LocalTasks = BTreeMap<TaskId, TaskReadiness>;
+pub(crate) type LocalTasks = BTreeMap<TaskId, TaskReadiness>;
 
-pub type TaskRoles = BTreeMap<TaskId, TaskRole>;
+pub(crate) type TaskRoles = BTreeMap<TaskId, TaskRole>;
 
 /// Assigns roles to each worker. `tasks` says for each task whether it is stateful, and `nodes` gives the node of each
 /// worker.
-pub fn assign(
+pub(crate) fn assign(
     tasks: &BTreeMap<TaskId, bool>,
     workers: &[LocalTasks],
     nodes: &[impl PartialEq],

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// The time between two transactions of live records, as in Kafka Streams with exactly-once processing.
-pub const COMMIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
+pub(crate) const COMMIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Readers of the same partitions wait for an open transaction, also for the records of other producers.
 const COMMIT_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -19,30 +19,30 @@ const COMMIT_DURATIONS: u32 = 20;
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub struct CommitInterval {
+pub(crate) struct CommitInterval {
     current: Duration,
     last_commit: Duration,
 }
 
 impl CommitInterval {
-    pub fn new() -> CommitInterval {
+    pub(crate) fn new() -> CommitInterval {
         CommitInterval {
             current: COMMIT_INTERVAL_MIN,
             last_commit: Duration::ZERO,
         }
     }
 
-    pub fn current(&self) -> Duration {
+    pub(crate) fn current(&self) -> Duration {
         self.current
     }
 
     /// Notes how long a commit has taken.
-    pub fn on_committed(&mut self, duration: Duration) {
+    pub(crate) fn on_committed(&mut self, duration: Duration) {
         self.last_commit = duration;
     }
 
     /// Notes a round that has left a backlog. The interval at most doubles, so that a short burst delays nothing much.
-    pub fn on_backlog(&mut self) {
+    pub(crate) fn on_backlog(&mut self) {
         let next = match self.last_commit > SLOW_COMMIT {
             true => self.current / 2,
             false => (self.current * 2).min(self.last_commit * COMMIT_DURATIONS),
@@ -51,7 +51,7 @@ impl CommitInterval {
     }
 
     /// Returns to the interval of live records.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.current = COMMIT_INTERVAL_MIN;
     }
 }

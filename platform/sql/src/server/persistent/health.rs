@@ -16,7 +16,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// The public state of a running query.
 #[derive(Clone, Debug, Default)]
-pub struct QueryHealth {
+pub(crate) struct QueryHealth {
     /// Whether the query's start offsets are fixed.
     pub has_start: bool,
     /// Why it is not running at present.
@@ -32,7 +32,7 @@ pub struct QueryHealth {
 }
 
 /// The part of [`QueryHealth`] that changes with each record.
-pub struct ProgressReport {
+pub(crate) struct ProgressReport {
     pub tasks: Vec<TaskHealth>,
     pub counts: RecordCounts,
     pub accounts: AccountsByTask,
@@ -41,7 +41,7 @@ pub struct ProgressReport {
 /// Records since the query last started on this node.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RecordCounts {
+pub(crate) struct RecordCounts {
     /// Records read from the query's sources.
     pub read: u64,
     /// Records written to the query's sink.
@@ -59,7 +59,7 @@ pub struct RecordCounts {
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct TaskHealth {
+pub(crate) struct TaskHealth {
     pub task: String,
     /// RUNNING, RESTORING, STANDBY or WARMING_UP.
     pub state: &'static str,
@@ -92,7 +92,7 @@ pub struct QueryProgress {
 impl QueryHealth {
     /// Sums up the tasks. The watermark is that of the slowest task that has input left, since an idle task's
     /// watermark stands still. If all are idle, it is the greatest one.
-    pub fn progress(&self) -> QueryProgress {
+    pub(crate) fn progress(&self) -> QueryProgress {
         let busy = self
             .tasks
             .iter()
@@ -119,7 +119,7 @@ impl QueryHealth {
     }
 
     /// Merges in the health of another worker.
-    pub fn and(mut self, other: QueryHealth) -> QueryHealth {
+    pub(crate) fn and(mut self, other: QueryHealth) -> QueryHealth {
         self.failure = self.failure.or(other.failure);
         self.extended_retention_ms = self.extended_retention_ms.max(other.extended_retention_ms);
         self.wait_error = self.wait_error.or(other.wait_error);
@@ -145,7 +145,7 @@ impl QueryHealth {
 
 impl RecordCounts {
     /// Returns when the rates have to be updated next, or `None` if they stay 0 until more records arrive.
-    pub fn measure_due(&self) -> Option<Instant> {
+    pub(crate) fn measure_due(&self) -> Option<Instant> {
         let (since, read, written) = self.mark?;
         let is_still = (read, written) == (self.read, self.written)
             && (self.read_per_second, self.written_per_second) == (0, 0);
@@ -153,7 +153,7 @@ impl RecordCounts {
     }
 
     /// Renews the rates, if an interval is over.
-    pub fn measure(&mut self, now: Instant) {
+    pub(crate) fn measure(&mut self, now: Instant) {
         let (since, read, written) = *self.mark.get_or_insert((now, self.read, self.written));
         let passed = now - since;
         if passed >= RATE_INTERVAL {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::assignment::{LocalTasks, TaskId, TaskReadiness, TaskRole, TaskRoles, assign};
 use crate::server::layout::TopicLayout;
 
-pub struct GroupMember {
+pub(crate) struct GroupMember {
     pub layout: Arc<TopicLayout>,
     pub local_tasks: LocalTasks,
     pub standbys: usize,
@@ -29,7 +29,7 @@ struct SubscriptionInfo {
 
 /// The assignment that the group's leader sends to a worker.
 #[derive(Serialize, Deserialize)]
-pub struct AssignmentInfo {
+pub(crate) struct AssignmentInfo {
     #[serde(rename = "duties")]
     pub roles: Vec<(TaskId, TaskRole)>,
     /// The number of partitions of each sub-topology, as the leader knows them.
@@ -37,12 +37,12 @@ pub struct AssignmentInfo {
 }
 
 /// The instance id of a worker. Its number comes first, so that each node gets a task before any gets two.
-pub fn instance_id(number: usize, node_id: &str) -> Str {
+pub(crate) fn instance_id(number: usize, node_id: &str) -> Str {
     format!("{number}-{node_id}").into()
 }
 
 /// All tasks of a query.
-pub fn tasks(layout: &TopicLayout) -> impl Iterator<Item = TaskId> {
+pub(crate) fn tasks(layout: &TopicLayout) -> impl Iterator<Item = TaskId> {
     let parts = layout.parts.iter().enumerate();
     parts.flat_map(|(part, of)| (0..of.partitions).map(move |partition| TaskId { part, partition }))
 }

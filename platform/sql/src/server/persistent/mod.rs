@@ -34,8 +34,9 @@ use klamm_http::acl::Operation;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-pub use self::health::{QueryHealth, QueryProgress};
-pub use self::retention::retention_for_windows;
+pub(crate) use self::health::QueryHealth;
+pub use self::health::QueryProgress;
+pub(crate) use self::retention::retention_for_windows;
 use self::topic_configs::TopicConfigs;
 use self::worker::{SHUTDOWN_TIMEOUT, Worker, stopped};
 use super::authorization;
@@ -55,7 +56,7 @@ const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Runs a worker until `stop` is set. The worker then has a few seconds to commit and leave its group, and is dropped
 /// after that even if the brokers do not respond.
-pub async fn run(
+pub(crate) async fn run(
     services: &QueryServices,
     query: &PersistentQuery,
     number: usize,

@@ -29,14 +29,14 @@ const SPARE_BYTES_MAX: usize = 16 << 20;
 const STEP_BYTES: usize = 128 << 10;
 
 /// The offsets that end a transaction.
-pub struct TransactionOffsets {
+pub(crate) struct TransactionOffsets {
     pub member: GroupMetadata,
     pub offsets: OffsetCommits,
     /// The ids of their topics, as far as the consumer knows them.
     pub topic_ids: TopicIds,
 }
 
-pub struct PipelinedProducer {
+pub(crate) struct PipelinedProducer {
     state: ProducerState,
     unsent: UnsentBatches,
     /// The sent batches of the open transaction that may not be acknowledged yet, each with its bytes. The producer's own
@@ -66,9 +66,9 @@ struct CommitOutcome {
 
 impl PipelinedProducer {
     /// The producer's `linger` should be this long, as batches leave on demand.
-    pub const LINGER: Duration = Duration::from_secs(2);
+    pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
-    pub fn new(producer: TransactionalProducer, batch_bytes: usize) -> PipelinedProducer {
+    pub(crate) fn new(producer: TransactionalProducer, batch_bytes: usize) -> PipelinedProducer {
         PipelinedProducer {
             state: ProducerState::Ready(Box::new(producer)),
             unsent: UnsentBatches::new(batch_bytes),
@@ -80,7 +80,7 @@ impl PipelinedProducer {
     }
 
     /// Adds a record of this size to the open transaction, or to the next one while a commit runs.
-    pub async fn send(&mut self, record: &RecordRef<'_>, bytes: usize) -> Result<(), Error> {
+    pub(crate) async fn send(&mut self, record: &RecordRef<'_>, bytes: usize) -> Result<(), Error> {
         self.unsent
             .add(record, bytes, record.timestamp_ms.unwrap_or_else(unix_ms));
         // A running commit has the least window.
@@ -98,7 +98,7 @@ impl PipelinedProducer {
     }
 
     /// Adds one of the few records that go with a commit. No other commit may be unfinished.
-    pub async fn send_with_commit(&mut self, record: ProducerRecord) -> Result<(), Error> {
+    pub(crate) async fn send_with_commit(&mut self, record: ProducerRecord) -> Result<(), Error> {
         self.state.ready()?.send(record).await.map(drop)
     }
 
@@ -136,7 +136,7 @@ impl PipelinedProducer {
 
     /// Begins to commit the open transaction in the background, and returns its last record in each partition. No other
     /// commit may be unfinished.
-    pub async fn begin_commit(
+    pub(crate) async fn begin_commit(
         &mut self,
         offsets: TransactionOffsets,
     ) -> Result<BTreeMap<TopicPartition, Delivery>, Error> {
@@ -162,19 +162,19 @@ impl PipelinedProducer {
     }
 
     /// Whether [`PipelinedProducer::finish_commit`] would have to wait for the commit.
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         matches!(&self.state, ProducerState::Committing(task) if !task.is_finished())
     }
 
     /// Waits until the last commit has succeeded. Returns when it ended.
-    pub async fn finish_commit(&mut self) -> Result<Instant, Error> {
+    pub(crate) async fn finish_commit(&mut self) -> Result<Instant, Error> {
         self.join_commit().await?;
         self.state.ready()?;
         Ok(self.committed_at)
     }
 
     /// Aborts the open transaction. A commit that has begun goes on to its end first.
-    pub async fn abort(&mut self) -> Result<(), Error> {
+    pub(crate) async fn abort(&mut self) -> Result<(), Error> {
         // The transaction of a failed commit is aborted below.
         let _ = self.join_commit().await;
         self.unsent.close();

@@ -21,7 +21,7 @@ const SAMPLE_KEYS: usize = 20;
 const SAMPLE_BYTES_MAX: usize = 256;
 
 /// What a worker knows about the partitioner of each input.
-pub struct PlacementCheck {
+pub(crate) struct PlacementCheck {
     sides: Vec<KeyPlacement>,
     /// `None` for an input that is neither read by key nor copied.
     sources: Vec<Option<SplitKeys>>,
@@ -64,7 +64,7 @@ impl KeyPlacement {
 impl PlacementCheck {
     /// Starts with the inputs of joins that SQL writes as placed by murmur2. The other inputs of joins have
     /// to be sampled.
-    pub fn new(topology: &Topology) -> PlacementCheck {
+    pub(crate) fn new(topology: &Topology) -> PlacementCheck {
         let placements = topology.inputs.iter().map(|input| match input.from.source() {
             _ if !topology.traits(Some(input.part)).joins => KeyPlacement::Irrelevant,
             Some(source) if source.query.is_none() => KeyPlacement::Sampling(BTreeSet::new()),
@@ -95,7 +95,7 @@ impl PlacementCheck {
 
     /// Returns an error if a copy has lost the order of a key's rows since the last call. That matters only to some of
     /// the queries that read the copy.
-    pub fn take_unordered(&mut self) -> Option<RecordError> {
+    pub(crate) fn take_unordered(&mut self) -> Option<RecordError> {
         std::mem::take(&mut self.has_unordered_keys).then(|| {
             RecordErrorKind::MisplacedKey.with(
                 "The source has equal keys in different partitions, so their rows reach the result in any order. A query that \
@@ -106,7 +106,7 @@ impl PlacementCheck {
     }
 
     /// Returns an error for a misplaced record, and for the one that proves earlier records misplaced.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         topology: &Topology,
         input: usize,
@@ -127,7 +127,7 @@ impl PlacementCheck {
     }
 
     /// Returns an error if the keys that a task has stored for an input are misplaced, or prove others misplaced.
-    pub fn check_state(
+    pub(crate) fn check_state(
         &mut self,
         topology: &Topology,
         input: usize,

@@ -37,7 +37,7 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest batch of several records.
 const BATCH_BYTES: usize = 1 << 20;
 
-pub struct RecordCollector<'a> {
+pub(crate) struct RecordCollector<'a> {
     sink: &'a Sink,
     /// The sink's topic, with its number of partitions.
     topic: (Str, i32),
@@ -56,7 +56,7 @@ pub struct RecordCollector<'a> {
 
 impl<'a> RecordCollector<'a> {
     /// Takes over a transactional id, which aborts its open transaction.
-    pub async fn start(
+    pub(crate) async fn start(
         cluster: &Cluster,
         query: &'a PersistentQuery,
         limits: TopicLimits,
@@ -95,7 +95,7 @@ impl<'a> RecordCollector<'a> {
     }
 
     /// Adds a result to the transaction. A result that does not fit its schema is an error of that row only.
-    pub async fn send(
+    pub(crate) async fn send(
         &mut self,
         output: &TaskOutput,
         order: WriterOrder,
@@ -168,13 +168,13 @@ impl<'a> RecordCollector<'a> {
     }
 
     /// The least timestamps of the results since the last call.
-    pub fn take_oldest_results(&mut self) -> OldestResults {
+    pub(crate) fn take_oldest_results(&mut self) -> OldestResults {
         std::mem::take(&mut self.oldest_results)
     }
 
     /// Begins to commit the results together with the changes of the stores and the offsets after the processed
     /// records. Returns the errors of the changes that were skipped. The previous commit must be finished.
-    pub async fn begin_commit(
+    pub(crate) async fn begin_commit(
         &mut self,
         stores: &mut BTreeMap<TaskId, PersistentStore>,
         member: &GroupMetadata,
@@ -242,18 +242,22 @@ impl<'a> RecordCollector<'a> {
     }
 
     /// Adds a task's account to the transaction.
-    pub async fn send_account(&mut self, task: &str, account: &RecordAccount) -> Result<(), ServerError> {
+    pub(crate) async fn send_account(
+        &mut self,
+        task: &str,
+        account: &RecordAccount,
+    ) -> Result<(), ServerError> {
         let record = self.layout.offsets_topic.account_record(task, account);
         Ok(self.producer.send_with_commit(record).await?)
     }
 
     /// Whether [`RecordCollector::finish_commit`] would have to wait for the commit.
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         self.producer.is_committing()
     }
 
     /// Waits until the commit has succeeded, and gives the stores their changelog offsets. Returns when it ended.
-    pub async fn finish_commit(
+    pub(crate) async fn finish_commit(
         &mut self,
         stores: &mut BTreeMap<TaskId, PersistentStore>,
     ) -> Result<Instant, ServerError> {
@@ -269,11 +273,11 @@ impl<'a> RecordCollector<'a> {
     }
 
     /// Makes a commit fail if one of these topics was deleted, so that its offsets do not reach a later one of its name.
-    pub fn set_consumed_topics(&mut self, topic_ids: &TopicIds) {
+    pub(crate) fn set_consumed_topics(&mut self, topic_ids: &TopicIds) {
         self.consumed_topics.clone_from(topic_ids);
     }
 
-    pub async fn abort(&mut self) -> Result<(), Error> {
+    pub(crate) async fn abort(&mut self) -> Result<(), Error> {
         self.producer.abort().await
     }
 }

@@ -24,7 +24,7 @@ use crate::server::schemas::SchemaCache;
 use crate::server::store::PersistentStore;
 use crate::server::watermark::WriterOrder;
 
-pub struct ResultWriter<'a> {
+pub(crate) struct ResultWriter<'a> {
     pub query: &'a PersistentQuery,
     pub collector: RecordCollector<'a>,
     /// For the rows of all tasks. It is empty whenever no transaction is open.
@@ -39,7 +39,7 @@ pub struct ResultWriter<'a> {
 impl ResultWriter<'_> {
     /// Prepares to run the active tasks of a new assignment. Gives the group the saved offsets of their partitions
     /// that it has lost, and adds them to `committed`. No transaction may be open.
-    pub async fn resume(
+    pub(crate) async fn resume(
         &mut self,
         cluster: &Cluster,
         layout: &TopicLayout,
@@ -97,7 +97,7 @@ impl ResultWriter<'_> {
     }
 
     /// Writes a task's result. `origin` is `None` if no single record has caused it.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         result: &mut TaskResult,
         origin: Option<ErrorOrigin<'_>>,
@@ -120,7 +120,7 @@ impl ResultWriter<'_> {
     }
 
     /// Begins to commit results, state and offsets together. Returns the argument for [`ResultWriter::finish_commit`].
-    pub async fn begin_commit(
+    pub(crate) async fn begin_commit(
         &mut self,
         stores: &mut BTreeMap<TaskId, PersistentStore>,
         member: &GroupMetadata,
@@ -142,7 +142,7 @@ impl ResultWriter<'_> {
     }
 
     /// Waits until the commit has succeeded. Returns when it ended.
-    pub async fn finish_commit(
+    pub(crate) async fn finish_commit(
         &mut self,
         stores: &mut BTreeMap<TaskId, PersistentStore>,
         oldest: OldestResults,
@@ -199,7 +199,7 @@ impl ResultWriter<'_> {
     }
 
     /// Reports the partitions in which the consumer has skipped to the first record that still exists.
-    pub async fn note_deleted_input(&mut self, inputs: &mut Consumer) {
+    pub(crate) async fn note_deleted_input(&mut self, inputs: &mut Consumer) {
         for (input, offsets) in inputs.take_skipped() {
             self.accounts.unsaved.note_deleted(&input, offsets, unix_ms());
         }
@@ -225,7 +225,7 @@ impl ResultWriter<'_> {
     }
 
     /// Counts and logs an error. `origin` is `None` if no single record has caused it.
-    pub async fn note(&mut self, record_error: &RecordError, origin: Option<ErrorOrigin<'_>>) {
+    pub(crate) async fn note(&mut self, record_error: &RecordError, origin: Option<ErrorOrigin<'_>>) {
         self.accounts.note(record_error.reason, origin);
         self.log_error(record_error, origin).await;
     }

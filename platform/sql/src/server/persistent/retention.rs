@@ -31,7 +31,7 @@ const PLAUSIBLE_FROM_MS: i64 = 315_532_800_000;
 
 /// The least timestamps among the results of a transaction.
 #[derive(Clone, Copy, Default)]
-pub struct OldestResults {
+pub(crate) struct OldestResults {
     any_ms: Option<i64>,
     plausible_ms: Option<i64>,
 }
@@ -39,7 +39,7 @@ pub struct OldestResults {
 impl OldestResults {
     /// Notes a result's timestamp. One before 1980 is most likely wrong, so it can cause a warning but no
     /// longer retention.
-    pub fn add(&mut self, timestamp_ms: i64) {
+    pub(crate) fn add(&mut self, timestamp_ms: i64) {
         let lowered =
             |oldest_ms: Option<i64>| Some(oldest_ms.map_or(timestamp_ms, |ms| ms.min(timestamp_ms)));
         self.any_ms = lowered(self.any_ms);
@@ -49,7 +49,7 @@ impl OldestResults {
     }
 }
 
-pub struct ResultRetention {
+pub(crate) struct ResultRetention {
     configs: TopicConfigs,
     metastore: watch::Receiver<Arc<Metastore>>,
     sink: Str,
@@ -109,7 +109,7 @@ impl Retention {
 }
 
 /// The retention of a new topic for windows, whose rows should stay for `lifetime_ms` after their window has closed.
-pub fn retention_for_windows(lifetime_ms: i64, window: WindowSpan) -> i64 {
+pub(crate) fn retention_for_windows(lifetime_ms: i64, window: WindowSpan) -> i64 {
     let retention = Retention {
         sink_ms: lifetime_ms,
         lifetime_ms: Some(lifetime_ms),
@@ -119,7 +119,7 @@ pub fn retention_for_windows(lifetime_ms: i64, window: WindowSpan) -> i64 {
 
 impl ResultRetention {
     /// Returns `None` for a table without windows, whose topic is only compacted.
-    pub fn new(
+    pub(crate) fn new(
         configs: TopicConfigs,
         metastore: watch::Receiver<Arc<Metastore>>,
         query: &PersistentQuery,
@@ -145,7 +145,7 @@ impl ResultRetention {
     }
 
     /// The sink's retention, if SQL has extended it.
-    pub fn extended_ms(&self) -> Option<i64> {
+    pub(crate) fn extended_ms(&self) -> Option<i64> {
         self.known
             .filter(|known| known.is_extended())
             .map(|known| known.sink_ms)
@@ -153,7 +153,11 @@ impl ResultRetention {
 
     /// Extends the retention for a transaction's results. Returns an error for the processing log if one of them
     /// expires at once nevertheless.
-    pub async fn cover(&mut self, oldest: OldestResults, now_ms: i64) -> Result<Option<RecordError>, Error> {
+    pub(crate) async fn cover(
+        &mut self,
+        oldest: OldestResults,
+        now_ms: i64,
+    ) -> Result<Option<RecordError>, Error> {
         let Some(timestamp_ms) = oldest.any_ms else {
             return Ok(None);
         };
@@ -189,7 +193,7 @@ impl ResultRetention {
 
     /// Extends the retention so that the rows of a window outlast it. Returns an error for the processing log if they
     /// expire before it ends nevertheless.
-    pub async fn cover_windows(&mut self, now_ms: i64) -> Result<Option<RecordError>, Error> {
+    pub(crate) async fn cover_windows(&mut self, now_ms: i64) -> Result<Option<RecordError>, Error> {
         let is_due = self
             .window_checked_ms
             .is_none_or(|checked_ms| now_ms - checked_ms > CACHE_MS);

@@ -18,7 +18,7 @@ const CERTAINTY_BITS: u32 = 24;
 const PARTITIONERS: [fn(&[u8], i32) -> i32; 2] = [partition_of_key, partition_by_crc32];
 
 #[derive(Debug)]
-pub struct SplitKeys {
+pub(crate) struct SplitKeys {
     /// The partitions of the keys with the least hashes. So all partitions are sampled for the same keys.
     sample: BTreeMap<u64, i32>,
     /// For each of [`PARTITIONERS`], how surely it is the source's; `None` if it is ruled out.
@@ -27,7 +27,7 @@ pub struct SplitKeys {
 
 /// A key of an input, without its window.
 #[derive(Clone, Copy)]
-pub struct ObservedKey<'a> {
+pub(crate) struct ObservedKey<'a> {
     pub bytes: &'a [u8],
     pub partition: i32,
     /// The partition count of its topic.
@@ -37,7 +37,7 @@ pub struct ObservedKey<'a> {
 }
 
 impl SplitKeys {
-    pub fn new(is_written_by_sql: bool) -> SplitKeys {
+    pub(crate) fn new(is_written_by_sql: bool) -> SplitKeys {
         SplitKeys {
             sample: BTreeMap::new(),
             certainty_bits: match is_written_by_sql {
@@ -48,7 +48,7 @@ impl SplitKeys {
     }
 
     /// Notes a key. Returns whether the source's other records have it in another partition, or would have.
-    pub fn observe(&mut self, key: ObservedKey<'_>) -> bool {
+    pub(crate) fn observe(&mut self, key: ObservedKey<'_>) -> bool {
         let mut hasher = DefaultHasher::new();
         hasher.write(key.bytes);
         let hash = hasher.finish();

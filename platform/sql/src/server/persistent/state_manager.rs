@@ -25,7 +25,7 @@ const CAUGHT_UP_LAG: i64 = 10_000;
 /// How long running tasks wait for the leader of a changelog.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(10);
 
-pub struct StateManager {
+pub(crate) struct StateManager {
     layout: Arc<TopicLayout>,
     folder: PathBuf,
     caches: StoreCaches,
@@ -44,7 +44,7 @@ struct ChangelogPartition {
 }
 
 impl StateManager {
-    pub fn new(
+    pub(crate) fn new(
         cluster: &Cluster,
         layout: &Arc<TopicLayout>,
         state: &Arc<StateDir>,
@@ -69,7 +69,7 @@ impl StateManager {
 
     /// Keeps exactly the stores that these roles need. All of them start restoring from their changelogs, because any
     /// task may have run elsewhere.
-    pub async fn assign(&mut self, cluster: &Cluster, roles: &TaskRoles) -> Result<(), ServerError> {
+    pub(crate) async fn assign(&mut self, cluster: &Cluster, roles: &TaskRoles) -> Result<(), ServerError> {
         let layout = Arc::clone(&self.layout);
         let changelog = |task: &TaskId| {
             let changelog = layout.parts[task.part].changelog.as_ref()?;
@@ -110,7 +110,7 @@ impl StateManager {
     }
 
     /// Waits until a changelog has more to read.
-    pub async fn wait_for_changelog(&mut self) {
+    pub(crate) async fn wait_for_changelog(&mut self) {
         if self.stores.values().all(|store| store.memory_bytes() == 0) {
             self.memtable_quota = None;
         }
@@ -121,7 +121,7 @@ impl StateManager {
     }
 
     /// Ends the idle wait, and applies new changelog records to the stores. Returns the number of records.
-    pub async fn follow(&mut self) -> Result<u64, ServerError> {
+    pub(crate) async fn follow(&mut self) -> Result<u64, ServerError> {
         if self.memtable_quota.is_none() && !self.stores.is_empty() {
             self.memtable_quota = Some(self.state.memtable_quota());
         }
@@ -156,12 +156,12 @@ impl StateManager {
     }
 
     /// How many offsets the store of a task lacks; `None` if unknown.
-    pub fn lag(&self, task: TaskId) -> Option<i64> {
+    pub(crate) fn lag(&self, task: TaskId) -> Option<i64> {
         self.changelogs.lag(&self.followed.get(&task)?.topic_partition)
     }
 
     /// How ready this worker is to take over a task that does not run here.
-    pub fn readiness(&self, task: TaskId) -> Option<TaskReadiness> {
+    pub(crate) fn readiness(&self, task: TaskId) -> Option<TaskReadiness> {
         let followed = self.followed.get(&task).zip(self.stores.get(&task));
         // Before the first Fetch, use the lag at the time of the rebalance.
         let lag = self
@@ -174,7 +174,7 @@ impl StateManager {
     }
 
     /// Stops restoring a task if its store has everything that earlier owners wrote. Returns whether the task may run.
-    pub fn take_over(&mut self, task: TaskId) -> bool {
+    pub(crate) fn take_over(&mut self, task: TaskId) -> bool {
         if let Some((followed, store)) = self.followed.get(&task).zip(self.stores.get(&task)) {
             if store.offset() < followed.end {
                 return false;
@@ -186,7 +186,7 @@ impl StateManager {
     }
 
     /// How many more bytes the stores may have in memory.
-    pub fn free_bytes(&self) -> usize {
+    pub(crate) fn free_bytes(&self) -> usize {
         let used = self.stores.values().map(PersistentStore::memory_bytes).sum();
         self.memtable_quota
             .as_ref()
@@ -195,12 +195,12 @@ impl StateManager {
     }
 
     /// The time of the next checkpoint, in milliseconds since 1970.
-    pub fn due_ms(&self) -> Option<i64> {
+    pub(crate) fn due_ms(&self) -> Option<i64> {
         self.stores.values().map(PersistentStore::due_ms).min()
     }
 
     /// Whether [`StateManager::write_checkpoints`] has any to write.
-    pub fn needs_checkpoint(&self) -> bool {
+    pub(crate) fn needs_checkpoint(&self) -> bool {
         self.due_ms().is_some_and(|due_ms| unix_ms() >= due_ms)
             || self.free_bytes() < self.transaction_bytes()
     }
@@ -213,7 +213,7 @@ impl StateManager {
     }
 
     /// Notes which stores are up to date, and counts their memory. Call it in each round.
-    pub fn maintain(&mut self) -> Result<(), ServerError> {
+    pub(crate) fn maintain(&mut self) -> Result<(), ServerError> {
         let now_ms = unix_ms();
         for (task, store) in &mut self.stores {
             if store.is_stale(now_ms) {
@@ -236,7 +236,7 @@ impl StateManager {
     }
 
     /// Writes the checkpoints that are due by time or needed to free memory. All changes must be committed.
-    pub async fn write_checkpoints(&mut self) -> Result<(), ServerError> {
+    pub(crate) async fn write_checkpoints(&mut self) -> Result<(), ServerError> {
         let now_ms = unix_ms();
         let needed = self.transaction_bytes();
         let _place = acquire_disk_permit().await;
@@ -254,7 +254,7 @@ impl StateManager {
     }
 
     /// Writes all checkpoints, so that the next start has nothing to restore. No transaction may be open.
-    pub async fn close(self) -> Result<(), ServerError> {
+    pub(crate) async fn close(self) -> Result<(), ServerError> {
         for (_, mut store) in self.stores {
             if store.memory_bytes() > 0 {
                 // Yield, because other queries have to leave their groups, and the shutdown timeout may have expired.

@@ -12,7 +12,7 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::server::services::QueryServices;
 
 #[derive(Clone)]
-pub struct TopicConfigs {
+pub(crate) struct TopicConfigs {
     server: Admin,
     owner: Admin,
     /// Other queries share the pool only while this reference exists.
@@ -21,7 +21,7 @@ pub struct TopicConfigs {
 
 impl TopicConfigs {
     /// `cluster` has the rights of the query's owner.
-    pub async fn connect(services: &QueryServices, cluster: &Cluster) -> Result<TopicConfigs, Error> {
+    pub(crate) async fn connect(services: &QueryServices, cluster: &Cluster) -> Result<TopicConfigs, Error> {
         let server_pool = services.server_pool();
         let server = match services.account {
             Some(_) => Cluster::connect_through(&server_pool).await?,
@@ -35,7 +35,7 @@ impl TopicConfigs {
     }
 
     /// Returns no entries if the server may not read them, which can happen to a separate `klamm sql-server`.
-    pub async fn read(&self, topic: &Str, names: &[Str]) -> Result<Vec<ConfigEntry>, Error> {
+    pub(crate) async fn read(&self, topic: &Str, names: &[Str]) -> Result<Vec<ConfigEntry>, Error> {
         let resource = ConfigResource::Topic(topic.clone());
         match self.server.configs(&resource, Some(names), false).await {
             Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(Vec::new()),
@@ -43,13 +43,13 @@ impl TopicConfigs {
         }
     }
 
-    pub async fn alter(&self, topic: &Str, changes: &[ConfigChange]) -> Result<(), Error> {
+    pub(crate) async fn alter(&self, topic: &Str, changes: &[ConfigChange]) -> Result<(), Error> {
         let resource = ConfigResource::Topic(topic.clone());
         self.owner.alter_configs(&resource, changes).await
     }
 }
 
-pub fn value_of<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
+pub(crate) fn value_of<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
     let entry = entries.iter().find(|entry| entry.name.as_str() == name)?;
     entry.value.as_ref().map(Str::as_str)
 }

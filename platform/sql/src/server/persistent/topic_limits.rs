@@ -27,7 +27,7 @@ const BLIND_BATCH_BYTES: usize = 16 << 10;
 /// Internal topics take records of this many times the limit of the query's sources and sink.
 const INTERNAL_FACTOR: usize = 4;
 
-pub struct TopicLimits {
+pub(crate) struct TopicLimits {
     configs: TopicConfigs,
     sink: Str,
     /// The few topics that the query writes rows to.
@@ -50,7 +50,7 @@ struct TopicSettings {
 impl TopicLimits {
     /// Reads the topics' settings. Corrects those of internal topics, which may be from an earlier version, or follow
     /// the brokers' defaults.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         configs: TopicConfigs,
         query: &PersistentQuery,
         topology: &Topology,
@@ -101,7 +101,7 @@ impl TopicLimits {
     }
 
     /// The largest batch that all topics accept.
-    pub fn batch_bytes(&self) -> usize {
+    pub(crate) fn batch_bytes(&self) -> usize {
         let limits = self
             .topics
             .iter()
@@ -116,7 +116,7 @@ impl TopicLimits {
     ///
     /// # Errors
     /// [`ServerError::Refused`] if its topic would refuse it, and the query or the caller may not skip it.
-    pub async fn admit(
+    pub(crate) async fn admit(
         &mut self,
         record: &RecordRef<'_>,
         may_skip: bool,
@@ -240,7 +240,7 @@ impl TopicSettings {
 
 /// Waits until a topic would accept the record that has stopped a query. Each earlier attempt would only write the
 /// preceding results again, and abort them.
-pub async fn await_acceptance(configs: &TopicConfigs, refused: &RefusedRecord) -> Result<(), Error> {
+pub(crate) async fn await_acceptance(configs: &TopicConfigs, refused: &RefusedRecord) -> Result<(), Error> {
     loop {
         sleep(SETTINGS_AGE_MAX).await;
         let limits = TopicSettings::read(configs, &refused.topic).await?.limits;
@@ -252,7 +252,7 @@ pub async fn await_acceptance(configs: &TopicConfigs, refused: &RefusedRecord) -
 
 /// Adds advice if a broker has refused a record. That happens if the server cannot read the topic's settings, or if they
 /// have just changed. The query reads them again when it restarts.
-pub fn explain_refusal(error: Error) -> ServerError {
+pub(crate) fn explain_refusal(error: Error) -> ServerError {
     let settings = match error.code() {
         Some(ErrorCode::MESSAGE_TOO_LARGE) => "raise max.message.bytes",
         Some(ErrorCode::RECORD_LIST_TOO_LARGE) => "raise segment.bytes",

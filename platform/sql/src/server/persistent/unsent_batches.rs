@@ -10,14 +10,14 @@ use crate::server::record_limits::RecordRef;
 /// The memory of a batch besides its bytes, which counts if each partition gets few records.
 const BATCH_OVERHEAD_BYTES: usize = 2 * size_of::<BatchBuilder>();
 
-pub struct UnsentBatch {
+pub(crate) struct UnsentBatch {
     pub topic: Str,
     /// `None` for records without a key.
     pub partition: Option<i32>,
     pub records: BatchBuilder,
 }
 
-pub struct UnsentBatches {
+pub(crate) struct UnsentBatches {
     /// The largest batch of several records.
     batch_bytes: usize,
     /// The batches that take more records. A query writes to few topics.
@@ -28,7 +28,7 @@ pub struct UnsentBatches {
 }
 
 impl UnsentBatches {
-    pub fn new(batch_bytes: usize) -> UnsentBatches {
+    pub(crate) fn new(batch_bytes: usize) -> UnsentBatches {
         UnsentBatches {
             batch_bytes,
             open: Vec::new(),
@@ -38,16 +38,16 @@ impl UnsentBatches {
     }
 
     /// The approximate memory of all batches.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn has_full(&self) -> bool {
+    pub(crate) fn has_full(&self) -> bool {
         !self.full.is_empty()
     }
 
     /// Adds a record. `alone_bytes` is at least the size of a batch that has only this one.
-    pub fn add(&mut self, record: &RecordRef<'_>, alone_bytes: usize, timestamp_ms: i64) {
+    pub(crate) fn add(&mut self, record: &RecordRef<'_>, alone_bytes: usize, timestamp_ms: i64) {
         let known = self.open.iter().position(|(topic, _)| topic == record.topic);
         let at = known.unwrap_or_else(|| {
             self.open.push((record.topic.clone(), BTreeMap::new()));
@@ -70,7 +70,7 @@ impl UnsentBatches {
     }
 
     /// Makes all batches count as full.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         for (topic, batches) in self.open.drain(..) {
             self.full
                 .extend(batches.into_iter().map(|(partition, records)| UnsentBatch {
@@ -81,7 +81,7 @@ impl UnsentBatches {
         }
     }
 
-    pub fn take_full(&mut self) -> Vec<UnsentBatch> {
+    pub(crate) fn take_full(&mut self) -> Vec<UnsentBatch> {
         let full = std::mem::take(&mut self.full);
         self.bytes -= full.iter().map(|batch| memory_of(&batch.records)).sum::<usize>();
         full

@@ -57,7 +57,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_millis(250);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a query has to shut down cleanly.
-pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often processed records in internal topics are deleted, and sources are checked for new partitions.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ const IDLE_MAX_MS: i64 = 3_600_000;
 /// waits here, or it would skip records.
 static JOIN_PERMITS: Semaphore = Semaphore::const_new(256);
 
-pub struct Worker<'a> {
+pub(crate) struct Worker<'a> {
     query: &'a PersistentQuery,
     health: &'a watch::Sender<QueryHealth>,
     cluster: Cluster,
@@ -108,7 +108,7 @@ struct UnfinishedCommit {
 }
 
 impl<'a> Worker<'a> {
-    pub async fn start(
+    pub(crate) async fn start(
         services: &QueryServices,
         pool: &ConnectionPool,
         query: &'a PersistentQuery,
@@ -183,7 +183,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Works until it is stopped or fails. Then it leaves the group, so that other nodes and readers need not wait.
-    pub async fn run(mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ServerError> {
+    pub(crate) async fn run(mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ServerError> {
         let ended = self.work(stop).await;
         // If these fail, the transaction and session timeouts do the same.
         let _ = timeout(SHUTDOWN_TIMEOUT, self.results.collector.abort()).await;
@@ -777,7 +777,7 @@ impl<'a> Worker<'a> {
 }
 
 /// Waits until the query is asked to stop.
-pub async fn stopped(stop: &mut watch::Receiver<bool>) {
+pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     // The sender exists as long as the query.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -12,7 +12,7 @@ use crate::metastore::Metastore;
 use crate::server::names::group_id;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Dataflow {
+pub(crate) struct Dataflow {
     /// The query's own stages come first, in the order of their parts.
     stages: Vec<Stage>,
     /// The topics that terminated queries have written.
@@ -28,7 +28,7 @@ type PartitionCounts = BTreeMap<Str, i32>;
 
 impl Dataflow {
     /// Finds all queries whose results reach these stages.
-    pub fn new(own: &[Stage], metastore: &Metastore) -> Dataflow {
+    pub(crate) fn new(own: &[Stage], metastore: &Metastore) -> Dataflow {
         let mut stages = own.to_vec();
         let mut former_results = BTreeSet::new();
         let mut groups: BTreeSet<Str> = own.iter().map(|stage| stage.group.clone()).collect();
@@ -65,7 +65,7 @@ impl Dataflow {
     }
 
     /// The topics whose partition counts [`Dataflow::order_plan`] needs. There are none if no query has written any input.
-    pub fn topics(&self) -> BTreeSet<Str> {
+    pub(crate) fn topics(&self) -> BTreeSet<Str> {
         match self.inputs().any(|input| self.is_derived(input)) {
             true => self.inputs().map(|input| input.topic.clone()).collect(),
             false => BTreeSet::new(),
@@ -73,7 +73,7 @@ impl Dataflow {
     }
 
     /// The topics that the stages write.
-    pub fn written_topics(&self) -> BTreeSet<Str> {
+    pub(crate) fn written_topics(&self) -> BTreeSet<Str> {
         self.stages
             .iter()
             .flat_map(|stage| &stage.outputs)
@@ -82,13 +82,13 @@ impl Dataflow {
     }
 
     /// The groups of the stages that write an input of another stage.
-    pub fn groups(&self) -> BTreeSet<Str> {
+    pub(crate) fn groups(&self) -> BTreeSet<Str> {
         let writers = self.inputs().flat_map(|input| self.writers(input));
         writers.map(|at| self.stages[at].group.clone()).collect()
     }
 
     /// Decides how the tasks of the query's stage with this index treat their input.
-    pub fn order_plan(&self, reader: usize, partitions: &PartitionCounts) -> OrderPlan {
+    pub(crate) fn order_plan(&self, reader: usize, partitions: &PartitionCounts) -> OrderPlan {
         let stage = &self.stages[reader];
         let own = || self.stages.iter().filter(|other| other.group == stage.group);
         let query = combined(own());

@@ -13,11 +13,11 @@ use crate::server::partition_group::{NO_TIME_MS, TimedRecord};
 /// How far a right clock may be ahead of this node's.
 const CLOCK_SKEW_MS: i64 = 5000;
 
-pub fn is_ahead_of_clock(time_ms: i64, now_ms: i64) -> bool {
+pub(crate) fn is_ahead_of_clock(time_ms: i64, now_ms: i64) -> bool {
     time_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
 }
 
-pub struct InputState {
+pub(crate) struct InputState {
     pub topic_partition: TopicPartition,
     pub plan: InputPlan,
     /// Whether it is the left table of a join by a foreign key, which has a stage of its own.
@@ -32,7 +32,7 @@ pub struct InputState {
 }
 
 impl InputState {
-    pub fn new(topic_partition: &TopicPartition, committed: InputProgress) -> InputState {
+    pub(crate) fn new(topic_partition: &TopicPartition, committed: InputProgress) -> InputState {
         InputState {
             topic_partition: topic_partition.clone(),
             plan: InputPlan::default(),
@@ -45,7 +45,7 @@ impl InputState {
     }
 
     /// The source partition of a record, and its writer's stamp.
-    pub fn writer_order(&self, record: &InputRecord) -> WriterOrder {
+    pub(crate) fn writer_order(&self, record: &InputRecord) -> WriterOrder {
         match record.key.as_deref().filter(|_| self.plan.is_repartition) {
             Some(key) => WriterOrder::split(key).0,
             None => WriterOrder {
@@ -56,7 +56,7 @@ impl InputState {
     }
 
     /// The origin of a stream's record that the task is about to process.
-    pub fn origin_of(&self, record: &InputRecord) -> RowOrigin {
+    pub(crate) fn origin_of(&self, record: &InputRecord) -> RowOrigin {
         let WriterOrder { partition, stamp } = self.writer_order(record);
         let time_ms = match self.plan.order {
             InputOrder::Offsets => Some(self.time_ms.unwrap_or(i64::MIN)),
@@ -73,7 +73,7 @@ impl InputState {
     ///
     /// One wrong time would misplace all later records. So a stream's time does not follow the far future, and a table's
     /// follows no doubtful record.
-    pub fn advance(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult, now_ms: i64) {
+    pub(crate) fn advance(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult, now_ms: i64) {
         let time_ms = match self.writer_order(&timed.record).stamp {
             Some(stamp) => (!stamp.is_ahead).then_some(stamp.time_ms),
             None if is_table => result
@@ -89,7 +89,7 @@ impl InputState {
 
     /// A record's position in the reorder buffer: the time of its source partition if that is known, and else its own.
     /// A change of a table never precedes the previous one of its key. Notes the position for the next record.
-    pub fn position_of(
+    pub(crate) fn position_of(
         &mut self,
         timed: &TimedRecord,
         now_ms: i64,
@@ -132,7 +132,7 @@ impl InputState {
     }
 
     /// Forgets the position of a record that leaves the buffer, if it was the last one of its key.
-    pub fn release(
+    pub(crate) fn release(
         &self,
         position: SortPosition,
         record: InputRecord,

@@ -18,7 +18,7 @@ use crate::value::{Value, decode_row, encode_row};
 const PREFIX: [u8; 2] = [0, 7];
 
 #[derive(Default)]
-pub struct LatestChanges {
+pub(crate) struct LatestChanges {
     sweep: Sweep,
     /// Deletions since the last sweep.
     deleted: usize,
@@ -26,7 +26,7 @@ pub struct LatestChanges {
 
 impl LatestChanges {
     /// Whether a repartitioned change is the latest of its key, which it then remains until a later one.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         record: &InputRecord,
         input: &InputState,
@@ -63,7 +63,7 @@ impl LatestChanges {
     }
 
     /// Removes expired deletions. It checks enough entries to keep them a fraction of all.
-    pub fn sweep(&mut self, now_ms: i64, state: &mut dyn StateStore) {
+    pub(crate) fn sweep(&mut self, now_ms: i64, state: &mut dyn StateStore) {
         let mut expired = Vec::new();
         let budget = 4 * std::mem::take(&mut self.deleted);
         self.sweep.visit(&PREFIX, budget, state, |key, value| {

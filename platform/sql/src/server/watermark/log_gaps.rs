@@ -23,7 +23,7 @@ const FETCH_BYTES: i32 = 512 << 10;
 /// The record with the greatest timestamp (KIP-734).
 const MAX_TIMESTAMP: TimeSpec = TimeSpec::Since(-3);
 
-pub struct GapFinder {
+pub(crate) struct GapFinder {
     table_topics: Vec<Str>,
     partitions: BTreeMap<TopicPartition, TableReader>,
 }
@@ -43,7 +43,7 @@ struct TableReader {
 
 impl GapFinder {
     /// A finder for a consumer that resumes at these offsets, and reads its other partitions from their beginning.
-    pub fn new(topology: &Topology, offsets: BTreeMap<TopicPartition, i64>) -> GapFinder {
+    pub(crate) fn new(topology: &Topology, offsets: BTreeMap<TopicPartition, i64>) -> GapFinder {
         let tables = topology.inputs.iter().filter(|input| input.is_table);
         let table_topics = tables.filter_map(|input| Some(input.from.source()?.topic.as_str().into()));
         let table_topics: Vec<Str> = table_topics.collect();
@@ -58,7 +58,7 @@ impl GapFinder {
     }
 
     /// Checks the records of a poll. Returns the partitions that have lost rows.
-    pub async fn check(
+    pub(crate) async fn check(
         &mut self,
         records: &[ConsumedRecord],
         consumer: &mut Consumer,

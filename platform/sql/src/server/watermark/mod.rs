@@ -26,10 +26,10 @@ mod tests;
 mod tracker;
 mod wait_notice;
 
-pub use self::input_state::is_ahead_of_clock;
-pub use self::log_gaps::GapFinder;
-pub use self::observer::UpstreamObserver;
-pub use self::progress::{InputProgress, WriterOrder};
-pub use self::scheduler::{InputScheduler, NextInput};
-pub use self::stage::Stage;
-pub use self::wait_notice::WaitReporter;
+pub(crate) use self::input_state::is_ahead_of_clock;
+pub(crate) use self::log_gaps::GapFinder;
+pub(crate) use self::observer::UpstreamObserver;
+pub(crate) use self::progress::{InputProgress, WriterOrder};
+pub(crate) use self::scheduler::{InputScheduler, NextInput};
+pub(crate) use self::stage::Stage;
+pub(crate) use self::wait_notice::WaitReporter;

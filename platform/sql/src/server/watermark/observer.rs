@@ -36,7 +36,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long partition counts are cached.
 const PARTITIONS_AGE_MAX: Duration = Duration::from_secs(10);
 
-pub struct UpstreamObserver {
+pub(crate) struct UpstreamObserver {
     own: Vec<Stage>,
     metastore: watch::Receiver<Arc<Metastore>>,
     pool: Arc<ConnectionPool>,
@@ -65,7 +65,7 @@ struct SnapshotReader {
 
 impl UpstreamObserver {
     /// Makes the first order plans for `own`, the stages of the observing query.
-    pub async fn start(services: &QueryServices, own: Vec<Stage>) -> Result<UpstreamObserver, Error> {
+    pub(crate) async fn start(services: &QueryServices, own: Vec<Stage>) -> Result<UpstreamObserver, Error> {
         let mut observer = UpstreamObserver {
             own,
             metastore: services.metastore.subscribe(),
@@ -83,12 +83,12 @@ impl UpstreamObserver {
         Ok(observer)
     }
 
-    pub fn plan(&self, part: usize) -> &Arc<OrderPlan> {
+    pub(crate) fn plan(&self, part: usize) -> &Arc<OrderPlan> {
         &self.plans[part]
     }
 
     /// Waits until [`UpstreamObserver::update_plans`] has a new statement to look at.
-    pub async fn statement_applied(&mut self) {
+    pub(crate) async fn statement_applied(&mut self) {
         match self.metastore.changed().await {
             Ok(()) => self.metastore.mark_changed(),
             Err(_) => std::future::pending().await,
@@ -96,7 +96,7 @@ impl UpstreamObserver {
     }
 
     /// Makes new plans if a statement has changed the queries upstream.
-    pub async fn update_plans(&mut self) -> Result<(), Error> {
+    pub(crate) async fn update_plans(&mut self) -> Result<(), Error> {
         if !self.metastore.has_changed().unwrap_or(false) {
             return Ok(());
         }
@@ -129,7 +129,7 @@ impl UpstreamObserver {
     ///
     /// While it waits, the pause between snapshots is a quarter of the time since any task had news, so that a long wait
     /// costs few requests.
-    pub fn due(&self, scheduler: &InputScheduler) -> Option<Instant> {
+    pub(crate) fn due(&self, scheduler: &InputScheduler) -> Option<Instant> {
         Some(match scheduler.snapshot_need()? {
             SnapshotNeed::OwnSources => Instant::now() + WATERMARK_INTERVAL,
             _ if !self.in_flight.is_empty() => Instant::now() + INTERVAL_MIN,
@@ -144,7 +144,7 @@ impl UpstreamObserver {
 
     /// Gives the tasks a snapshot, if one is due. While brokers fail, their records and windows keep waiting. A slow
     /// response reaches the tasks in a later call.
-    pub async fn observe(&mut self, schedulers: &mut [&mut InputScheduler]) {
+    pub(crate) async fn observe(&mut self, schedulers: &mut [&mut InputScheduler]) {
         let now = Instant::now();
         let is_due = schedulers
             .iter()

@@ -7,7 +7,7 @@ use klamm_protocol::Str;
 use crate::engine::PartTraits;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OrderPlan {
+pub(crate) struct OrderPlan {
     pub traits: PartTraits,
     pub inputs: Vec<InputPlan>,
     /// The stages whose records reach these inputs. Each follows those that write its own inputs.
@@ -29,7 +29,7 @@ pub struct OrderPlan {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpstreamStage {
+pub(crate) struct UpstreamStage {
     pub group: Str,
     pub inputs: Vec<InputPlan>,
     /// The reader's inputs through which this stage's records arrive.
@@ -41,7 +41,7 @@ pub struct UpstreamStage {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InputPlan {
+pub(crate) struct InputPlan {
     pub topic: Str,
     /// The indexes of the stages that write it, in [`OrderPlan::upstream`].
     pub writers: Vec<usize>,
@@ -63,7 +63,7 @@ pub struct InputPlan {
 
 /// The order that a partition's records have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum InputOrder {
+pub(crate) enum InputOrder {
     /// That of their offsets.
     #[default]
     Offsets,
@@ -79,7 +79,7 @@ pub enum InputOrder {
 
 /// What an input's times mean to the reader's watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TimeRole {
+pub(crate) enum TimeRole {
     /// Nothing: it is a table, or its rows get other times on their way.
     #[default]
     None,
@@ -90,12 +90,12 @@ pub enum TimeRole {
 }
 
 impl OrderPlan {
-    pub fn input(&self, topic: &Str) -> Option<&InputPlan> {
+    pub(crate) fn input(&self, topic: &Str) -> Option<&InputPlan> {
         self.inputs.iter().find(|input| input.topic == *topic)
     }
 
     /// Whether it depends on the progress of other tasks, or on the ends of their topics.
-    pub fn reads_derived(&self) -> bool {
+    pub(crate) fn reads_derived(&self) -> bool {
         self.inputs.iter().any(|input| input.is_derived)
     }
 }

@@ -17,7 +17,7 @@ const STAMP_MAGIC: &[u8] = b"\xffklamm\xff";
 /// A task's progress in one input partition. It is the metadata of the committed offset, as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct InputProgress {
+pub(crate) struct InputProgress {
     /// All records before this offset are processed. It is also the committed offset, so that a group's lag counts
     /// the records that wait, and a reader without the reorder buffer skips none of them.
     pub processed: i64,
@@ -45,7 +45,7 @@ pub struct InputProgress {
 
 impl InputProgress {
     /// The progress of a task that begins at this offset.
-    pub fn starting_at(offset: i64) -> InputProgress {
+    pub(crate) fn starting_at(offset: i64) -> InputProgress {
         InputProgress {
             processed: offset,
             position: offset,
@@ -54,7 +54,7 @@ impl InputProgress {
     }
 
     /// The greatest event time among the partition's processed rows.
-    pub fn partition_ms(&self) -> Option<i64> {
+    pub(crate) fn partition_ms(&self) -> Option<i64> {
         self.limit_ms
             .into_iter()
             .chain(self.stream_time_ms)
@@ -63,7 +63,7 @@ impl InputProgress {
     }
 
     /// Returns `None` for an offset that was committed without it, such as by a tool.
-    pub fn decode(committed: &CommittedOffset) -> Option<InputProgress> {
+    pub(crate) fn decode(committed: &CommittedOffset) -> Option<InputProgress> {
         let mut progress: InputProgress = serde_json::from_str(&committed.metadata).ok()?;
         let present: PresentTimes = serde_json::from_str(&committed.metadata).ok()?;
         progress.latest_ms = present.latest_present_ms.or(progress.latest_ms);
@@ -75,14 +75,14 @@ impl InputProgress {
         (progress.processed == committed.offset).then_some(progress)
     }
 
-    pub fn encode(&self) -> Str {
+    pub(crate) fn encode(&self) -> Str {
         serde_json::to_string(self).unwrap_or_default().into()
     }
 }
 
 /// The progress of the queries upstream, and the ends of their topics.
 #[derive(Debug, Default)]
-pub struct ProgressSnapshot {
+pub(crate) struct ProgressSnapshot {
     /// The clock before the first request. The snapshot is at least that recent.
     pub requested_at_ms: i64,
     /// By group, the progress at each committed offset.
@@ -99,7 +99,7 @@ pub struct ProgressSnapshot {
 /// 7 bytes STAMP_MAGIC | u8 is_ahead | i64 time | key | i32 source partition
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OrderStamp {
+pub(crate) struct OrderStamp {
     pub time_ms: i64,
     /// Whether it is the row's own, doubtful time instead, so that later stamps may be less.
     pub is_ahead: bool,
@@ -107,7 +107,7 @@ pub struct OrderStamp {
 
 /// What the key of a repartition record tells its reader about the record's order.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WriterOrder {
+pub(crate) struct WriterOrder {
     /// The input partition whose order the record has.
     pub partition: i32,
     pub stamp: Option<OrderStamp>,
@@ -116,7 +116,7 @@ pub struct WriterOrder {
 impl WriterOrder {
     /// A reader keeps the records of one key in order. But those from different partitions have no order other than
     /// their times, so they get different keys.
-    pub fn record_key(self, key: Option<&[u8]>) -> Option<Vec<u8>> {
+    pub(crate) fn record_key(self, key: Option<&[u8]>) -> Option<Vec<u8>> {
         if key.is_none() && self.stamp.is_none() {
             return None;
         }
@@ -134,7 +134,7 @@ impl WriterOrder {
     }
 
     /// Reads the key of a repartition record. Returns its order, and the row's key with the partition after it.
-    pub fn split(key: &[u8]) -> (WriterOrder, &[u8]) {
+    pub(crate) fn split(key: &[u8]) -> (WriterOrder, &[u8]) {
         let (stamp, key) = OrderStamp::split(key).map_or((None, key), |(stamp, key)| (Some(stamp), key));
         let partition = key.last_chunk().map_or(0, |bytes| i32::from_be_bytes(*bytes));
         (WriterOrder { partition, stamp }, key)

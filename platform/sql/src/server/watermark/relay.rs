@@ -14,7 +14,7 @@ use super::progress::{InputProgress, ProgressSnapshot};
 
 /// One input partition of a task.
 #[derive(Clone, Debug)]
-pub struct Hop<T> {
+pub(crate) struct Hop<T> {
     /// The last value whose records the task has processed.
     pub passed: T,
     /// The next value, with the offset before which its records lie.
@@ -22,12 +22,12 @@ pub struct Hop<T> {
 }
 
 impl<T: PartialEq> Hop<T> {
-    pub fn new(passed: T) -> Hop<T> {
+    pub(crate) fn new(passed: T) -> Hop<T> {
         Hop { passed, noted: None }
     }
 
     /// Notes that the records for a value lie before `end`, unless the task has yet to reach an earlier one.
-    pub fn offer(&mut self, value: T, end: i64, processed: i64) {
+    pub(crate) fn offer(&mut self, value: T, end: i64, processed: i64) {
         self.advance(processed);
         if self.noted.is_none() && value != self.passed {
             self.noted = Some((value, end));
@@ -35,13 +35,13 @@ impl<T: PartialEq> Hop<T> {
         }
     }
 
-    pub fn advance(&mut self, processed: i64) {
+    pub(crate) fn advance(&mut self, processed: i64) {
         if let Some((value, _)) = self.noted.take_if(|(_, end)| processed >= *end) {
             self.passed = value;
         }
     }
 
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.noted.is_some()
     }
 }
@@ -54,7 +54,7 @@ impl Default for Hop<i64> {
 
 /// Identifies an input partition among those of a plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct InputId {
+pub(crate) struct InputId {
     /// `None` for the reader's own.
     pub stage: Option<usize>,
     pub topic: Str,
@@ -62,7 +62,7 @@ pub struct InputId {
 }
 
 /// An input partition, with its end and its task's progress.
-pub struct ObservedInput<'a> {
+pub(crate) struct ObservedInput<'a> {
     pub id: InputId,
     pub plan: &'a InputPlan,
     pub end: i64,
@@ -70,7 +70,7 @@ pub struct ObservedInput<'a> {
 }
 
 /// The input partitions of the stages upstream, in their order. One without a committed offset counts as unread.
-pub fn upstream_inputs<'a>(
+pub(crate) fn upstream_inputs<'a>(
     stages: &'a [UpstreamStage],
     snapshot: &ProgressSnapshot,
 ) -> Vec<ObservedInput<'a>> {
@@ -100,7 +100,7 @@ pub fn upstream_inputs<'a>(
 }
 
 #[derive(Default)]
-pub struct Relay {
+pub(crate) struct Relay {
     hops: BTreeMap<InputId, Hop<i64>>,
     /// By stage, the time up to which all of its output is written.
     written_ms: BTreeMap<usize, i64>,
@@ -109,7 +109,7 @@ pub struct Relay {
 impl Relay {
     /// Offers a time to the first stages, and moves the earlier ones on. `pass` gets each input upstream with its hop and
     /// the time that is offered to it, and returns the time that has passed it.
-    pub fn carry(
+    pub(crate) fn carry(
         &mut self,
         time_ms: i64,
         inputs: &[ObservedInput<'_>],
@@ -126,7 +126,7 @@ impl Relay {
     }
 
     /// The time up to which the writers of an input have written it, as of the last [`Relay::carry`] of `time_ms`.
-    pub fn offered_ms(&self, input: &InputPlan, time_ms: i64) -> i64 {
+    pub(crate) fn offered_ms(&self, input: &InputPlan, time_ms: i64) -> i64 {
         let written = input
             .writers
             .iter()

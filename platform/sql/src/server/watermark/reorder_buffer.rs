@@ -42,7 +42,7 @@ const KEY_BYTES_MAX: usize = 32_000;
 
 /// A record's place in the order of processing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SortPosition {
+pub(crate) struct SortPosition {
     pub time_ms: i64,
     /// The index of its partition in the task.
     pub input: usize,
@@ -51,7 +51,7 @@ pub struct SortPosition {
 
 /// Which of a task's two buffers a store key belongs to.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum BufferKeys {
+pub(crate) enum BufferKeys {
     #[default]
     Main,
     Left,
@@ -81,7 +81,7 @@ impl BufferKeys {
 }
 
 #[derive(Debug, Default)]
-pub struct ReorderBuffer {
+pub(crate) struct ReorderBuffer {
     keys: BufferKeys,
     in_memory: BTreeMap<SortPosition, InputRecord>,
     memory_bytes: usize,
@@ -94,7 +94,7 @@ pub struct ReorderBuffer {
 }
 
 impl ReorderBuffer {
-    pub fn new(keys: BufferKeys) -> ReorderBuffer {
+    pub(crate) fn new(keys: BufferKeys) -> ReorderBuffer {
         ReorderBuffer {
             keys,
             ..ReorderBuffer::default()
@@ -103,7 +103,7 @@ impl ReorderBuffer {
 
     /// Restores the buffer from the store. It reads the summary and finds the runs, whose records stay in the
     /// store.
-    pub fn open(keys: BufferKeys, state: &mut dyn StateStore) -> ReorderBuffer {
+    pub(crate) fn open(keys: BufferKeys, state: &mut dyn StateStore) -> ReorderBuffer {
         let mut buffer = ReorderBuffer::new(keys);
         let Some(mut summary) = state.get(&keys.summary()).map(Bytes::from) else {
             return buffer;
@@ -120,7 +120,7 @@ impl ReorderBuffer {
         buffer
     }
 
-    pub fn clear(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn clear(&mut self, state: &mut dyn StateStore) {
         if self.first().is_none() {
             return;
         }
@@ -137,23 +137,23 @@ impl ReorderBuffer {
         *self = ReorderBuffer::new(self.keys);
     }
 
-    pub fn count(&self) -> i64 {
+    pub(crate) fn count(&self) -> i64 {
         self.count
     }
 
-    pub fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.runs.len() >= LARGE_RUNS
     }
 
-    pub fn earliest_ms(&self) -> Option<i64> {
+    pub(crate) fn earliest_ms(&self) -> Option<i64> {
         self.first().map(|first| first.time_ms)
     }
 
-    pub fn latest_ms(&self) -> Option<i64> {
+    pub(crate) fn latest_ms(&self) -> Option<i64> {
         self.latest_ms
     }
 
-    pub fn push(&mut self, position: SortPosition, record: InputRecord, state: &mut dyn StateStore) {
+    pub(crate) fn push(&mut self, position: SortPosition, record: InputRecord, state: &mut dyn StateStore) {
         self.count += 1;
         self.latest_ms = self.latest_ms.max(Some(position.time_ms));
         self.has_changed = true;
@@ -163,7 +163,7 @@ impl ReorderBuffer {
 
     /// Removes the first record in the order of processing. If a stored run begins with it, that whole run
     /// moves to memory.
-    pub fn pop(&mut self, state: &mut dyn StateStore) -> Option<(SortPosition, InputRecord)> {
+    pub(crate) fn pop(&mut self, state: &mut dyn StateStore) -> Option<(SortPosition, InputRecord)> {
         self.load_run(self.first()?, state);
         let (position, record) = self.in_memory.pop_first()?;
         self.memory_bytes -= record.memory_bytes();
@@ -179,7 +179,7 @@ impl ReorderBuffer {
     }
 
     /// Moves the records from memory to the store. Call it before each commit.
-    pub fn save(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn save(&mut self, state: &mut dyn StateStore) {
         if !std::mem::take(&mut self.has_changed) {
             return;
         }
@@ -256,28 +256,28 @@ impl ReorderBuffer {
 }
 
 /// The entry that has the position of a key's last record in the buffer.
-pub struct LastOfKey(Vec<u8>);
+pub(crate) struct LastOfKey(Vec<u8>);
 
 impl LastOfKey {
-    pub fn new(input: usize, key: &[u8]) -> LastOfKey {
+    pub(crate) fn new(input: usize, key: &[u8]) -> LastOfKey {
         let mut entry = LAST_OF_KEY_PREFIX.to_vec();
         put_count(input, &mut entry);
         entry.put_slice(&key[..key.len().min(KEY_BYTES_MAX)]);
         LastOfKey(entry)
     }
 
-    pub fn get(&self, state: &mut dyn StateStore) -> Option<SortPosition> {
+    pub(crate) fn get(&self, state: &mut dyn StateStore) -> Option<SortPosition> {
         SortPosition::decode(&mut &state.get(&self.0)?[..])
     }
 
-    pub fn set(self, position: SortPosition, state: &mut dyn StateStore) {
+    pub(crate) fn set(self, position: SortPosition, state: &mut dyn StateStore) {
         let mut value = Vec::new();
         position.encode(&mut value);
         state.put(self.0, Some(value));
     }
 
     /// Removes the entry if the record at this position was the key's last one.
-    pub fn release(self, position: SortPosition, state: &mut dyn StateStore) {
+    pub(crate) fn release(self, position: SortPosition, state: &mut dyn StateStore) {
         if self.get(state) == Some(position) {
             state.put(self.0, None);
         }

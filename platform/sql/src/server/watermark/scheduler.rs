@@ -25,7 +25,7 @@ use crate::server::partition_group::{PartitionGroup, TimedRecord};
 const MAIN: usize = 0;
 const SUBSCRIBING: usize = 1;
 
-pub enum NextInput {
+pub(crate) enum NextInput {
     /// Process it, and call [`InputScheduler::on_processed`].
     Record(TimedRecord),
     /// Call [`Task::resume`].
@@ -36,7 +36,7 @@ pub enum NextInput {
 
 /// How soon a task needs to know the progress of the tasks upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotNeed {
+pub(crate) enum SnapshotNeed {
     /// Records or windows wait, and something has changed since the last snapshot.
     Now,
     /// They go on waiting.
@@ -47,7 +47,7 @@ pub enum SnapshotNeed {
     OwnSources,
 }
 
-pub struct InputScheduler {
+pub(crate) struct InputScheduler {
     pub partition_group: PartitionGroup,
     plan: Arc<OrderPlan>,
     inputs: Vec<InputState>,
@@ -86,7 +86,7 @@ struct RecordInHand {
 
 impl InputScheduler {
     /// Continues from the committed progress of each partition. Call [`InputScheduler::open`] before taking records.
-    pub fn new(
+    pub(crate) fn new(
         partition_group: PartitionGroup,
         committed: impl Fn(&TopicPartition) -> Option<InputProgress>,
     ) -> InputScheduler {
@@ -124,20 +124,20 @@ impl InputScheduler {
     }
 
     /// Finds the records that wait in the task's restored state.
-    pub fn open(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn open(&mut self, state: &mut dyn StateStore) {
         self.sorters[MAIN].buffer = ReorderBuffer::open(BufferKeys::Main, state);
         self.sorters[SUBSCRIBING].buffer = ReorderBuffer::open(BufferKeys::Left, state);
     }
 
     /// Removes the records that wait in the task's restored state, because they will be read again.
-    pub fn discard(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn discard(&mut self, state: &mut dyn StateStore) {
         self.sorters
             .iter_mut()
             .for_each(|sorter| sorter.buffer.clear(state));
     }
 
     /// Applies a plan, which changes when a query upstream or downstream is created or terminated.
-    pub fn set_plan(&mut self, plan: &Arc<OrderPlan>) {
+    pub(crate) fn set_plan(&mut self, plan: &Arc<OrderPlan>) {
         if Arc::ptr_eq(plan, &self.plan) {
             return;
         }
@@ -173,24 +173,24 @@ impl InputScheduler {
         self.writer_order = self.order_of_tables(MAIN, self.task_partition(), i64::MIN);
     }
 
-    pub fn set_clock(&mut self, now_ms: i64) {
+    pub(crate) fn set_clock(&mut self, now_ms: i64) {
         self.now_ms = now_ms;
     }
 
     /// Whether any of its records go through a reorder buffer.
-    pub fn sorts(&self) -> bool {
+    pub(crate) fn sorts(&self) -> bool {
         self.stage_sorts(MAIN)
     }
 
     /// Whether [`InputScheduler::next`] has work for a task that has finished its output.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_watermark_new
             || self.may_close && self.watermark.is_limited()
             || [SUBSCRIBING, MAIN].iter().any(|stage| self.has_record(*stage))
     }
 
     /// Prepares a task for its next piece of work, and returns that; `None` if the task has to wait.
-    pub fn next(&mut self, task: &mut Task, state: &mut dyn StateStore) -> Option<NextInput> {
+    pub(crate) fn next(&mut self, task: &mut Task, state: &mut dyn StateStore) -> Option<NextInput> {
         loop {
             let has_moved = std::mem::take(&mut self.is_watermark_new);
             if has_moved {
@@ -228,7 +228,7 @@ impl InputScheduler {
     }
 
     /// Notes the result of the record in hand, which the task has processed as a table's change or a stream's row.
-    pub fn on_processed(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult) {
+    pub(crate) fn on_processed(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult) {
         let input = &mut self.inputs[timed.input];
         input.advance(timed, is_table, result, self.now_ms);
         let input = &self.inputs[timed.input];
@@ -258,18 +258,18 @@ impl InputScheduler {
     }
 
     /// What the keys of the task's next repartition records tell about their order.
-    pub fn writer_order(&self) -> WriterOrder {
+    pub(crate) fn writer_order(&self) -> WriterOrder {
         self.writer_order
     }
 
     /// Whether [`InputScheduler::buffer_fetched`] would take records.
-    pub fn can_buffer(&self) -> bool {
+    pub(crate) fn can_buffer(&self) -> bool {
         self.sorting()
             .any(|sorter| sorter.can_buffer(&self.inputs, &self.partition_group))
     }
 
     /// Moves fetched records into the reorder buffers. Call it after each Fetch.
-    pub fn buffer_fetched(&mut self, state: &mut dyn StateStore) {
+    pub(crate) fn buffer_fetched(&mut self, state: &mut dyn StateStore) {
         for stage in [MAIN, SUBSCRIBING] {
             if self.stage_sorts(stage) {
                 self.sorters[stage].buffer_fetched(
@@ -282,7 +282,7 @@ impl InputScheduler {
         }
     }
 
-    pub fn snapshot_need(&self) -> Option<SnapshotNeed> {
+    pub(crate) fn snapshot_need(&self) -> Option<SnapshotNeed> {
         let is_limited = self.watermark.is_limited();
         if !self.plan.reads_derived() {
             let waits =
@@ -304,7 +304,7 @@ impl InputScheduler {
     }
 
     /// Call it just before requesting a snapshot.
-    pub fn before_snapshot(&mut self) {
+    pub(crate) fn before_snapshot(&mut self) {
         self.has_news = false;
         for stage in [MAIN, SUBSCRIBING] {
             if self.stage_sorts(stage) {
@@ -313,7 +313,7 @@ impl InputScheduler {
         }
     }
 
-    pub fn observe(&mut self, snapshot: &ProgressSnapshot) {
+    pub(crate) fn observe(&mut self, snapshot: &ProgressSnapshot) {
         let plan = Arc::clone(&self.plan);
         let plans = [Some(&*plan), plan.subscribing.as_deref()];
         for (sorter, plan) in self.sorters.iter_mut().zip(plans.into_iter().flatten()) {
@@ -344,7 +344,7 @@ impl InputScheduler {
 
     /// Notes that the task has fetched all that its empty partitions had at this time of the clock. A task that reads the
     /// output of others goes by its snapshots instead.
-    pub fn set_checked(&mut self, checked_at_ms: Option<i64>) {
+    pub(crate) fn set_checked(&mut self, checked_at_ms: Option<i64>) {
         if !self.plan.reads_derived() && self.watermark.is_limited() {
             let ends =
                 (0..self.inputs.len()).map(|at| self.partition_group.end_offset(at).unwrap_or(i64::MAX));
@@ -353,7 +353,7 @@ impl InputScheduler {
     }
 
     /// Notes that a table's partition has lost rows, if the task reads it.
-    pub fn add_gone(&mut self, topic_partition: &TopicPartition, gone: GoneVersions) {
+    pub(crate) fn add_gone(&mut self, topic_partition: &TopicPartition, gone: GoneVersions) {
         if let Some(input) = self
             .inputs
             .iter_mut()
@@ -365,12 +365,12 @@ impl InputScheduler {
     }
 
     /// The rows that tables have lost on the way to an input topic.
-    pub fn gone(&self, topic: &Str) -> Option<GoneVersions> {
+    pub(crate) fn gone(&self, topic: &Str) -> Option<GoneVersions> {
         self.gone.get(topic).copied()
     }
 
     /// Stores the buffers, and notes what the task holds back.
-    pub fn prepare_commit(&mut self, task: &Task, state: &mut dyn StateStore) {
+    pub(crate) fn prepare_commit(&mut self, task: &Task, state: &mut dyn StateStore) {
         self.held_ms = task.held_ms(state);
         self.holds_results = self.held_ms.is_some() || task.keeps_windows_open();
         self.sorters
@@ -384,7 +384,7 @@ impl InputScheduler {
     }
 
     /// The progress to commit for the partition with this index, after [`InputScheduler::prepare_commit`].
-    pub fn progress(&self, at: usize) -> InputProgress {
+    pub(crate) fn progress(&self, at: usize) -> InputProgress {
         let input = &self.inputs[at];
         let stage = usize::from(input.subscribes);
         let sorts = self.stage_sorts(stage);
@@ -405,23 +405,23 @@ impl InputScheduler {
     }
 
     /// The event time up to which the task has closed its windows, or else processed its input.
-    pub fn watermark_ms(&self) -> Option<i64> {
+    pub(crate) fn watermark_ms(&self) -> Option<i64> {
         let time_ms = self.watermark.is_limited().then_some(self.watermark.time_ms);
         time_ms.or(self.stage_ms(MAIN)).filter(|time_ms| *time_ms >= 0)
     }
 
     /// The input topic on whose account records or finished windows wait.
-    pub fn waits_for(&self) -> Option<&Str> {
+    pub(crate) fn waits_for(&self) -> Option<&Str> {
         self.records_wait_for().or(self.windows_wait_for())
     }
 
     /// Whether they wait, and only a broker or another query can end that.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.records_wait_for().is_some() || self.windows_wait_for().is_some() && self.tracker.has_backlog()
     }
 
     /// How many offsets are not processed yet; `None` if unknown.
-    pub fn lag(&self) -> Option<i64> {
+    pub(crate) fn lag(&self) -> Option<i64> {
         let buffered = self.sorters.iter().map(|sorter| sorter.buffer.count());
         Some(self.partition_group.lag()? + buffered.sum::<i64>())
     }

@@ -17,7 +17,7 @@ use super::reorder_buffer::{BufferKeys, ReorderBuffer};
 use crate::engine::StateStore;
 use crate::server::partition_group::{PartitionGroup, TimedRecord};
 
-pub struct InputSorter {
+pub(crate) struct InputSorter {
     pub buffer: ReorderBuffer,
     /// The indexes of the stage's partitions in the task.
     pub members: Vec<usize>,
@@ -41,7 +41,7 @@ struct RoundInput {
 }
 
 impl InputSorter {
-    pub fn new(keys: BufferKeys) -> InputSorter {
+    pub(crate) fn new(keys: BufferKeys) -> InputSorter {
         InputSorter {
             buffer: ReorderBuffer::new(keys),
             members: Vec::new(),
@@ -50,40 +50,40 @@ impl InputSorter {
     }
 
     /// Gives it the partitions of a new plan.
-    pub fn restart(&mut self, members: Vec<usize>) {
+    pub(crate) fn restart(&mut self, members: Vec<usize>) {
         self.members = members;
         self.round = None;
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.buffer.earliest_ms().is_none()
     }
 
     /// Whether it has records, and no round for them.
-    pub fn needs_round(&self) -> bool {
+    pub(crate) fn needs_round(&self) -> bool {
         self.round.is_none() && !self.is_empty()
     }
 
     /// Whether the buffer's first record may leave.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let both = self.round.as_ref().zip(self.buffer.earliest_ms());
         both.is_some_and(|(round, earliest_ms)| earliest_ms <= round.limit_ms)
     }
 
     /// The topic on whose account the records wait.
-    pub fn waits_for<'a>(&self, inputs: &'a [InputState]) -> Option<&'a Str> {
+    pub(crate) fn waits_for<'a>(&self, inputs: &'a [InputState]) -> Option<&'a Str> {
         let round = self.round.as_ref().filter(|_| !self.is_ready())?;
         Some(&inputs[round.slowest].topic_partition.0)
     }
 
     /// Whether [`InputSorter::buffer_fetched`] would take records.
-    pub fn can_buffer(&self, inputs: &[InputState], partitions: &PartitionGroup) -> bool {
+    pub(crate) fn can_buffer(&self, inputs: &[InputState], partitions: &PartitionGroup) -> bool {
         let mut members = self.members.iter().enumerate();
         members.any(|(member, at)| partitions.has_records_of(*at) && self.takes_from(member, &inputs[*at]))
     }
 
     /// Moves fetched records into the buffer.
-    pub fn buffer_fetched(
+    pub(crate) fn buffer_fetched(
         &mut self,
         inputs: &mut [InputState],
         partitions: &mut PartitionGroup,
@@ -104,7 +104,7 @@ impl InputSorter {
     }
 
     /// Begins a round if it needs one. The round may only get snapshots that are requested afterwards.
-    pub fn begin_round(&mut self, partitions: &PartitionGroup) {
+    pub(crate) fn begin_round(&mut self, partitions: &PartitionGroup) {
         let Some(target_ms) = self.buffer.latest_ms().filter(|_| self.needs_round()) else {
             return;
         };
@@ -121,7 +121,7 @@ impl InputSorter {
         });
     }
 
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         plan: &OrderPlan,
         snapshot: &ProgressSnapshot,
@@ -168,7 +168,11 @@ impl InputSorter {
     }
 
     /// Takes the buffer's first record, whether it is ready or not.
-    pub fn pop(&mut self, inputs: &mut [InputState], state: &mut dyn StateStore) -> Option<TimedRecord> {
+    pub(crate) fn pop(
+        &mut self,
+        inputs: &mut [InputState],
+        state: &mut dyn StateStore,
+    ) -> Option<TimedRecord> {
         let (position, record) = self.buffer.pop(state)?;
         let timed = inputs.get(position.input)?.release(position, record, state);
         if self.is_empty() {
@@ -179,7 +183,7 @@ impl InputSorter {
     }
 
     /// Ends the round if its records have left. Call it when the task has finished with the last of them.
-    pub fn end_round(&mut self, inputs: &mut [InputState]) {
+    pub(crate) fn end_round(&mut self, inputs: &mut [InputState]) {
         let earliest_ms = self.buffer.earliest_ms();
         if let Some(round) = self
             .round

@@ -12,7 +12,7 @@ use crate::settings::Settings;
 /// The steps that subscribe for a join by a foreign key are a stage of their own, although they share their tasks with
 /// the steps that get the responses. So that join is no cycle.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stage {
+pub(crate) struct Stage {
     pub(super) group: Str,
     /// One for each topic.
     pub(super) inputs: Vec<StageInput>,
@@ -49,7 +49,7 @@ pub(super) struct StageInput {
 
 impl Stage {
     /// One stage for each sub-topology of a persistent query, and then the one that subscribes, if there is one.
-    pub fn of_query(query: &PersistentQuery) -> Vec<Stage> {
+    pub(crate) fn of_query(query: &PersistentQuery) -> Vec<Stage> {
         let topology = Topology::new(&query.plan.root);
         let internal = |number: usize| repartition_topic(&query.id, &topology.repartitions[number].name);
         let topic_of = |input: usize| match &topology.inputs[input].from {
@@ -100,7 +100,7 @@ impl Stage {
     }
 
     /// The only stage of a push query, whose one task runs all steps.
-    pub fn of_push_query(topology: &Topology, settings: &Settings) -> Stage {
+    pub(crate) fn of_push_query(topology: &Topology, settings: &Settings) -> Stage {
         let input = |at: usize| {
             let source = topology.inputs[at].from.source()?;
             Some(StageInput::new(source.topic.as_str().into(), topology, at))

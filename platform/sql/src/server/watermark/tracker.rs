@@ -14,7 +14,7 @@ use super::relay::{Hop, InputId, ObservedInput, Relay};
 use crate::engine::Watermark;
 
 #[derive(Default)]
-pub struct WatermarkTracker {
+pub(crate) struct WatermarkTracker {
     sources: BTreeMap<InputId, SourceClock>,
     relay: Relay,
     /// One for each of the task's own partitions.
@@ -53,7 +53,7 @@ impl SourceClock {
 }
 
 /// The watermark of a task that knows nothing about its sources yet.
-pub fn unknown_watermark(plan: &OrderPlan) -> Watermark {
+pub(crate) fn unknown_watermark(plan: &OrderPlan) -> Watermark {
     Watermark {
         time_ms: i64::MIN,
         partitions_ms: plan.keyed_source.as_ref().map(|_| Arc::default()),
@@ -64,7 +64,7 @@ pub fn unknown_watermark(plan: &OrderPlan) -> Watermark {
 impl WatermarkTracker {
     /// Takes in the state of the inputs upstream, followed by the task's own. Their ends are at least as recent as
     /// `checked_at_ms`, and their progress is no later than `now_ms`.
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         plan: &OrderPlan,
         inputs: &[ObservedInput<'_>],
@@ -123,7 +123,7 @@ impl WatermarkTracker {
     }
 
     /// The watermark, now that the task has processed its partitions up to these offsets. `None` before any observation.
-    pub fn watermark(&mut self, processed: impl Iterator<Item = i64>) -> Option<Watermark> {
+    pub(crate) fn watermark(&mut self, processed: impl Iterator<Item = i64>) -> Option<Watermark> {
         for (hop, processed) in self.own.iter_mut().zip(processed) {
             hop.advance(processed);
         }
@@ -135,13 +135,13 @@ impl WatermarkTracker {
     }
 
     /// The input on whose account a watermark is behind the leading source.
-    pub fn holds_back(&self, watermark: &Watermark) -> Option<&Str> {
+    pub(crate) fn holds_back(&self, watermark: &Watermark) -> Option<&Str> {
         self.slowest_topic
             .as_ref()
             .filter(|_| Some(watermark.time_ms) < self.leading_ms)
     }
 
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.has_backlog
     }
 

@@ -11,14 +11,14 @@ use super::scheduler::InputScheduler;
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
 
 /// Tells a push query's client, and SHOW QUERIES, what the query waits for.
-pub struct WaitReporter {
+pub(crate) struct WaitReporter {
     notice: WaitNotice,
     client: mpsc::Sender<String>,
     node: watch::Sender<Option<String>>,
 }
 
 impl WaitReporter {
-    pub fn new(client: mpsc::Sender<String>, node: watch::Sender<Option<String>>) -> WaitReporter {
+    pub(crate) fn new(client: mpsc::Sender<String>, node: watch::Sender<Option<String>>) -> WaitReporter {
         WaitReporter {
             notice: WaitNotice::default(),
             client,
@@ -26,7 +26,7 @@ impl WaitReporter {
         }
     }
 
-    pub fn report(&mut self, id: &str, scheduler: &InputScheduler) {
+    pub(crate) fn report(&mut self, id: &str, scheduler: &InputScheduler) {
         let topic = self
             .notice
             .observe(scheduler.waits_for(), scheduler.watermark_ms(), Instant::now());

@@ -34,7 +34,7 @@ pub(super) struct Group {
 
 impl Group {
     /// Members that all subscribe to topics with these numbers of partitions.
-    pub fn alike(names: &[&'static str], partitions: &[i32]) -> Group {
+    pub(crate) fn alike(names: &[&'static str], partitions: &[i32]) -> Group {
         let partitions: BTreeMap<Uuid, i32> = (1..).map(topic).zip(partitions.iter().copied()).collect();
         let members = names.iter().map(|name| Someone::new(name, 0));
         Group {
@@ -44,7 +44,7 @@ impl Group {
         }
     }
 
-    pub fn assign(&mut self, assignor: Assignor) {
+    pub(crate) fn assign(&mut self, assignor: Assignor) {
         let task = GroupSpec {
             candidates: self
                 .members
@@ -103,7 +103,7 @@ impl Group {
 }
 
 impl Someone {
-    pub fn new(name: &str, subscription: usize) -> Someone {
+    pub(crate) fn new(name: &str, subscription: usize) -> Someone {
         Someone {
             name: name.into(),
             instance: None,

@@ -8,7 +8,7 @@
 //!
 //! Apicurio's versions 2 and 3 have other defaults for these choices. The version of the API in the URL selects them.
 
-pub mod settings;
+pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,15 +28,15 @@ use crate::ConnectError;
 use crate::data::Data;
 use crate::settings::{RawConfig, Settings};
 
-pub const AVRO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
-pub const JSON: &str = "io.apicurio.registry.utils.converter.ExtJsonConverter";
+pub(crate) const AVRO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
+pub(crate) const JSON: &str = "io.apicurio.registry.utils.converter.ExtJsonConverter";
 
 /// The headers of a record in a topic.
-pub type Headers = Vec<(Str, Option<Bytes>)>;
+pub(crate) type Headers = Vec<(Str, Option<Bytes>)>;
 
 /// Converts either keys or values.
 #[derive(Debug)]
-pub struct AvroConverter {
+pub(crate) struct AvroConverter {
     converter: RegistryConverter,
     kind: IdKind,
     /// The beginning of the headers' names; `None` if the id precedes the value.
@@ -48,7 +48,10 @@ pub struct AvroConverter {
 impl AvroConverter {
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(options: &RawConfig, part: &'static str) -> Result<AvroConverter, ConnectError> {
+    pub(crate) fn from_config(
+        options: &RawConfig,
+        part: &'static str,
+    ) -> Result<AvroConverter, ConnectError> {
         let settings = Settings::check(&[settings::REGISTRY, settings::AVRO], options)?;
         let (mut api, registry) = Api::from_settings(&settings, part, SchemaType::Avro.name())?;
         let is = |name: &str, value: &str| Some(settings.optional(name)?.eq_ignore_ascii_case(value));
@@ -69,7 +72,7 @@ impl AvroConverter {
         })
     }
 
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         topic: &str,
         data: &Data,
@@ -90,7 +93,7 @@ impl AvroConverter {
         written.encode(data, prefix).map(Some)
     }
 
-    pub async fn read(&self, bytes: &Bytes, headers: &Headers) -> Result<Data, ConnectError> {
+    pub(crate) async fn read(&self, bytes: &Bytes, headers: &Headers) -> Result<Data, ConnectError> {
         let header = |name: &str| frame::header(headers, &format!("{}{name}", self.headers.as_ref()?));
         if header("encoding").is_some_and(|encoding| encoding != b"BINARY") {
             return Err(ConnectError::Record(
@@ -120,7 +123,7 @@ fn number(bytes: &[u8]) -> Option<i64> {
 
 /// Kafka's JSON, with the id of its schema in place of the schema.
 #[derive(Debug)]
-pub struct ExtJsonConverter {
+pub(crate) struct ExtJsonConverter {
     api: Api,
     registry: tokio::sync::Mutex<Registry>,
     bare: JsonConverter,
@@ -146,7 +149,10 @@ struct SchemaEnvelope<'a> {
 impl ExtJsonConverter {
     /// # Errors
     /// [`ConnectError::Config`].
-    pub fn from_config(options: &RawConfig, part: &'static str) -> Result<ExtJsonConverter, ConnectError> {
+    pub(crate) fn from_config(
+        options: &RawConfig,
+        part: &'static str,
+    ) -> Result<ExtJsonConverter, ConnectError> {
         let settings = Settings::check(&[settings::REGISTRY, json::JSON], options)?;
         let (api, registry) = Api::from_settings(&settings, part, "KCONNECT")?;
         Ok(ExtJsonConverter {
@@ -159,7 +165,7 @@ impl ExtJsonConverter {
         })
     }
 
-    pub async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
+    pub(crate) async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
         if data.value.is_null() {
             return Ok(None);
         }
@@ -185,7 +191,7 @@ impl ExtJsonConverter {
         Ok(Some([head.as_bytes(), &json(&self.bare)?, b"}"].concat().into()))
     }
 
-    pub async fn read(&self, bytes: &Bytes) -> Result<Data, ConnectError> {
+    pub(crate) async fn read(&self, bytes: &Bytes) -> Result<Data, ConnectError> {
         let IdEnvelope { id, payload } = parsed(bytes)?;
         let payload = payload.get();
         let known = lock(&self.read).get(&id).cloned();

@@ -4,7 +4,7 @@ use crate::names::NameRule;
 use crate::settings::{Setting, Type};
 
 /// Those of both converters.
-pub const REGISTRY: &[Setting] = &[
+pub(crate) const REGISTRY: &[Setting] = &[
     Setting::required(
         "apicurio.registry.url",
         Type::Text,
@@ -67,7 +67,7 @@ pub const REGISTRY: &[Setting] = &[
 ];
 
 /// The own settings of `AvroConverter`. Where one is empty, the version of the API decides.
-pub const AVRO: &[Setting] = &[
+pub(crate) const AVRO: &[Setting] = &[
     Setting::new(
         "apicurio.registry.headers.enabled",
         Type::Text,
@@ -102,13 +102,13 @@ pub const AVRO: &[Setting] = &[
 ];
 
 /// The names that `ExtJsonConverter` shares with `AvroConverter`, and does not read.
-pub const NOT_IN_JSON: &[NameRule] = &[NameRule::without_effect(
+pub(crate) const NOT_IN_JSON: &[NameRule] = &[NameRule::without_effect(
     "apicurio.registry.headers.* apicurio.registry.use-id apicurio.registry.as-confluent apicurio.registry.id-handler",
     "this converter always writes schemaId",
 )];
 
 /// The other names of both converters.
-pub const NAMES: &[NameRule] = &[
+pub(crate) const NAMES: &[NameRule] = &[
     NameRule::without_effect("schemas.enable", "the schemas are always in the registry"),
     NameRule::without_effect(
         "apicurio.registry.find-latest apicurio.registry.canonicalize",

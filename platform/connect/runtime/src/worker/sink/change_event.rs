@@ -4,7 +4,7 @@ use klamm_protocol::Str;
 
 use crate::data::{Data, Value};
 
-pub struct ChangeEvent {
+pub(crate) struct ChangeEvent {
     /// `source.connector`, such as `postgresql`.
     pub connector: Str,
     pub is_truncation: bool,
@@ -12,7 +12,7 @@ pub struct ChangeEvent {
 
 impl ChangeEvent {
     /// `None` for any other value.
-    pub fn of(value: &Data) -> Option<ChangeEvent> {
+    pub(crate) fn of(value: &Data) -> Option<ChangeEvent> {
         let Value::String(operation) = value.field("op")?.value else {
             return None;
         };

@@ -10,7 +10,7 @@ use klamm_monitoring::account::{Reason, RecordAccount, RecordPosition};
 use klamm_protocol::ids::TopicPartition;
 
 #[derive(Default)]
-pub struct LeftOutRecords<'a> {
+pub(crate) struct LeftOutRecords<'a> {
     /// Those that the conversion has dropped.
     pub unconverted: Vec<(&'a ConsumedRecord, Reason)>,
     /// Those that the sink has got, by their index among the converted records. A retry names them again.
@@ -20,7 +20,7 @@ pub struct LeftOutRecords<'a> {
 impl LeftOutRecords<'_> {
     /// The account of a slice. `done` are the converted records that the sink is done with, and the task reads each
     /// partition of `rereads` again from that offset.
-    pub fn account(
+    pub(crate) fn account(
         &self,
         done: &[&ConsumedRecord],
         rereads: &BTreeMap<TopicPartition, i64>,
@@ -34,9 +34,11 @@ impl LeftOutRecords<'_> {
         let unconverted = Vec::from_iter(unconverted.copied());
         let unwritten = self.unwritten.range(..done.len());
         let unwritten = Vec::from_iter(unwritten.map(|(at, reason)| (done[*at], *reason)));
-        let mut account = RecordAccount::default();
-        account.read = (done.len() + unconverted.len()) as u64;
-        account.written = (done.len() - unwritten.len()) as u64;
+        let mut account = RecordAccount {
+            read: (done.len() + unconverted.len()) as u64,
+            written: (done.len() - unwritten.len()) as u64,
+            ..RecordAccount::default()
+        };
         for records in [unconverted, unwritten] {
             for run in records.chunk_by(|(_, one), (_, next)| one == next) {
                 let (last, reason) = run[run.len() - 1];

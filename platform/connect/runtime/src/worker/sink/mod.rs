@@ -150,7 +150,7 @@ struct SinkRunner<'a> {
 }
 
 /// Runs until the task is stopped.
-pub async fn run<S: Sink>(context: TaskContext) -> Result<(), ConnectError> {
+pub(crate) async fn run<S: Sink>(context: TaskContext) -> Result<(), ConnectError> {
     let settings = context.checked()?;
     let pattern = settings
         .optional("topics.regex")
@@ -328,7 +328,7 @@ async fn report_silence<T>(context: &TaskContext, what: &str, call: impl Future<
 }
 
 /// The consumer group of a sink connector.
-pub fn group(connector: &str, raw_config: &RawConfig) -> Str {
+pub(crate) fn group(connector: &str, raw_config: &RawConfig) -> Str {
     match raw_config
         .get("consumer.override.group.id")
         .map(|group| group.trim())

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The state of one assignment.
 #[derive(Debug, Default)]
-pub struct Postponements {
+pub(crate) struct Postponements {
     waits: BTreeMap<TopicPartition, RecordWait>,
     /// When each paused topic goes on.
     pauses: BTreeMap<Str, Instant>,
@@ -37,7 +37,7 @@ struct RecordWait {
 
 impl Postponements {
     /// Decides whether a refused record is tried again, and pauses its topic if so.
-    pub fn postpone(&mut self, record: &ConsumedRecord, now: Instant, now_ms: i64) -> bool {
+    pub(crate) fn postpone(&mut self, record: &ConsumedRecord, now: Instant, now_ms: i64) -> bool {
         // Otherwise each of many bad records would hold up its topic.
         let is_hopeless = |exhausted_ms: i64| !(exhausted_ms + 1..=now_ms).contains(&record.timestamp_ms);
         let partition = (record.topic.clone(), record.partition);
@@ -61,7 +61,7 @@ impl Postponements {
     }
 
     /// Notes the last record of a successful write. A backlog in another topic may still have what a record waits for.
-    pub fn on_written(&mut self, record: &ConsumedRecord, now: Instant) {
+    pub(crate) fn on_written(&mut self, record: &ConsumedRecord, now: Instant) {
         for ((topic, _), wait) in &mut self.waits {
             if *topic != record.topic && record.timestamp_ms <= wait.began_ms {
                 wait.gives_up_at = now + PATIENCE;
@@ -70,18 +70,22 @@ impl Postponements {
     }
 
     /// When the next topic goes on.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.pauses.values().copied().min()
     }
 
     /// Ends the pauses that are over, and returns their topics.
-    pub fn take_due(&mut self, now: Instant) -> Vec<Str> {
+    pub(crate) fn take_due(&mut self, now: Instant) -> Vec<Str> {
         let due = self.pauses.extract_if(.., |_, until| *until <= now);
         due.map(|(topic, _)| topic).collect()
     }
 
     /// The warning about records that have waited long. `positions` are the next offsets to read.
-    pub fn warning(&mut self, positions: &BTreeMap<TopicPartition, i64>, now: Instant) -> Option<String> {
+    pub(crate) fn warning(
+        &mut self,
+        positions: &BTreeMap<TopicPartition, i64>,
+        now: Instant,
+    ) -> Option<String> {
         self.waits
             .retain(|partition, wait| positions.get(partition).is_some_and(|next| *next <= wait.offset));
         let ((topic, partition), wait) = self
@@ -94,7 +98,7 @@ impl Postponements {
         ))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waits.is_empty()
     }
 }

@@ -18,7 +18,7 @@ use crate::data::{Data, Record, Schema};
 const RECORD_BYTES: usize = 2 * size_of::<Record>() + size_of::<Schema>();
 
 /// The records of one write.
-pub struct ConvertedSlice<'a> {
+pub(crate) struct ConvertedSlice<'a> {
     /// Each beside its source.
     pub records: Vec<(&'a ConsumedRecord, Record)>,
     /// The records of later slices. No commit may pass them.
@@ -28,7 +28,7 @@ pub struct ConvertedSlice<'a> {
 }
 
 /// The memory of one slice, which is released on drop.
-pub struct SliceBudget {
+pub(crate) struct SliceBudget {
     permit: MemoryPermit,
     used_bytes: usize,
     bytes_max: usize,
@@ -38,7 +38,7 @@ pub struct SliceBudget {
 
 impl SliceBudget {
     /// Takes this task's share of the pool. Without a memory limit, a slice has any size.
-    pub fn new(repeated: Option<Batch>) -> SliceBudget {
+    pub(crate) fn new(repeated: Option<Batch>) -> SliceBudget {
         let permit = CONNECT_VALUES.take_share();
         let bytes_max = match (memory::limit_bytes(), &repeated) {
             (None, _) => usize::MAX,
@@ -55,17 +55,17 @@ impl SliceBudget {
     }
 
     /// How many records fit if their values take no memory.
-    pub fn records_max(&self) -> usize {
+    pub(crate) fn records_max(&self) -> usize {
         self.bytes_max.div_ceil(RECORD_BYTES)
     }
 
     /// Whether the slice may leave records to another one. A repeated batch may not.
-    pub fn may_end_early(&self) -> bool {
+    pub(crate) fn may_end_early(&self) -> bool {
         self.repeated.is_none()
     }
 
     /// Whether the next record belongs to another slice.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.may_end_early() && self.used_bytes >= self.bytes_max
     }
 
@@ -73,7 +73,7 @@ impl SliceBudget {
     ///
     /// # Errors
     /// If a repeated batch does not fit.
-    pub fn add_record(&mut self, record: &Record, value_bytes: usize) -> Result<(), ConnectError> {
+    pub(crate) fn add_record(&mut self, record: &Record, value_bytes: usize) -> Result<(), ConnectError> {
         self.used_bytes += RECORD_BYTES + record.headers.len() * size_of::<(Str, Data)>() + value_bytes;
         let Some(batch) = self
             .repeated
@@ -110,7 +110,7 @@ impl SliceBudget {
     }
 
     /// Returns the unused part of the share. The permit counts the rest during the write.
-    pub fn into_permit(mut self) -> MemoryPermit {
+    pub(crate) fn into_permit(mut self) -> MemoryPermit {
         self.permit.resize(self.used_bytes);
         self.permit
     }
@@ -118,7 +118,7 @@ impl SliceBudget {
 
 /// The error for a record whose meter has stopped at `charged_bytes`. The record is valid, so `errors.tolerance` must not
 /// leave it out.
-pub fn memory_error(record: &ConsumedRecord, charged_bytes: usize, reason: &str) -> ConnectError {
+pub(crate) fn memory_error(record: &ConsumedRecord, charged_bytes: usize, reason: &str) -> ConnectError {
     let message = format!(
         "record {}-{} at offset {}: {reason}",
         record.topic, record.partition, record.offset

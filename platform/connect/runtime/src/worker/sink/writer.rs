@@ -95,7 +95,7 @@ pub(super) struct SinkWriter<'a, 'b, S> {
 
 impl<'a, 'b, S: Sink> SinkWriter<'a, 'b, S> {
     /// Writes a slice, and then releases its memory.
-    pub async fn write(
+    pub(crate) async fn write(
         runner: &'a mut SinkRunner<'b>,
         sink: &'a mut S,
         slice: ConvertedSlice<'a>,

@@ -21,7 +21,7 @@ const EMPTY_TOPICS_MAX: usize = 1000;
 
 impl ChangeProcessor {
     /// Starts to capture a table that was neither in a snapshot nor created in the log (rule 1).
-    pub fn adopt(&mut self, options: &MySqlOptions, table: &TableId) {
+    pub(crate) fn adopt(&mut self, options: &MySqlOptions, table: &TableId) {
         let definition = self.catalog.get(table).cloned();
         self.catalog.set(options, table, definition);
         if self.is_sequence(table) || options.common.filters.has_signals(&table.schema, &table.name) {
@@ -52,7 +52,7 @@ impl ChangeProcessor {
     }
 
     /// Starts to capture a table that the user has added to the lists. It may have been in them before.
-    pub fn add_listed(&mut self, options: &MySqlOptions, table: &TableId) {
+    pub(crate) fn add_listed(&mut self, options: &MySqlOptions, table: &TableId) {
         let had_rows = self.position.notes.take_gone(table);
         if options.common.has_snapshot && had_rows {
             self.require_snapshot(options, table, true);
@@ -69,7 +69,7 @@ impl ChangeProcessor {
 
     /// Queues a snapshot of a table that may be older than its CREATE ... IF NOT EXISTS. Most such tables are new and
     /// lack no row, so the snapshot is not mandatory: a table without a key does not fail the task.
-    pub fn snapshot_in_doubt(&mut self, options: &MySqlOptions, table: &TableId) {
+    pub(crate) fn snapshot_in_doubt(&mut self, options: &MySqlOptions, table: &TableId) {
         let common = &options.common;
         if self.is_sequence(table) || common.filters.has_signals(&table.schema, &table.name) {
             return;
@@ -88,7 +88,7 @@ impl ChangeProcessor {
     }
 
     /// Notes that the topic of a table with unknown columns has none of its rows.
-    pub fn mark_topic_empty(&mut self, table: &TableId) {
+    pub(crate) fn mark_topic_empty(&mut self, table: &TableId) {
         let empty_topics = &mut self.position.notes.empty_topics;
         if self.catalog.get(table).is_none() && empty_topics.len() < EMPTY_TOPICS_MAX {
             empty_topics.insert(table.plain());
@@ -96,7 +96,7 @@ impl ChangeProcessor {
     }
 
     /// Whether the changes of a table are skipped until its next migration. Its snapshot has to wait for that.
-    pub fn is_skipping(&self, table: &TableId) -> bool {
+    pub(crate) fn is_skipping(&self, table: &TableId) -> bool {
         self.skipping.contains(table)
     }
 
@@ -105,7 +105,7 @@ impl ChangeProcessor {
     ///
     /// # Errors
     /// Those of [`ChangeProcessor::gap`], if no snapshot makes up for the changes.
-    pub fn skip_until_migration(
+    pub(crate) fn skip_until_migration(
         &mut self,
         options: &MySqlOptions,
         table: TableId,
@@ -139,7 +139,7 @@ impl ChangeProcessor {
     ///
     /// # Errors
     /// Otherwise (rule 3).
-    pub fn gap(
+    pub(crate) fn gap(
         &mut self,
         options: &MySqlOptions,
         mut tables: Vec<TableId>,
@@ -173,7 +173,7 @@ impl ChangeProcessor {
     }
 
     /// Queues a mandatory snapshot of a table whose topic lacks rows.
-    pub fn require_snapshot(&mut self, options: &MySqlOptions, table: &TableId, replaces: bool) {
+    pub(crate) fn require_snapshot(&mut self, options: &MySqlOptions, table: &TableId, replaces: bool) {
         let (common, name) = (&options.common, table.plain());
         if self.is_sequence(table) || common.filters.has_signals(&table.schema, &table.name) {
             return;
@@ -202,7 +202,7 @@ impl ChangeProcessor {
     }
 
     /// Like [`ChangeProcessor::require_snapshot`], for a table none of whose rows are in its topic.
-    pub fn require_first_snapshot(&mut self, options: &MySqlOptions, table: &TableId, replaces: bool) {
+    pub(crate) fn require_first_snapshot(&mut self, options: &MySqlOptions, table: &TableId, replaces: bool) {
         self.require_snapshot(options, table, replaces);
         for copying in &mut self.position.progress.tables {
             copying.is_first |= copying.is_mandatory && copying.table() == *table;
@@ -211,7 +211,7 @@ impl ChangeProcessor {
 
     /// Whether a queued snapshot is a blocking one if its table has no key. No row may come twice then, so the snapshot
     /// needs an exact position, and has to make up for all changes before that.
-    pub fn may_block(&self, options: &MySqlOptions, copying: &TableSnapshot) -> bool {
+    pub(crate) fn may_block(&self, options: &MySqlOptions, copying: &TableSnapshot) -> bool {
         let common = &options.common;
         copying.is_mandatory
             && common.has_snapshot

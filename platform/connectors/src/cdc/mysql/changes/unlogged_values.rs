@@ -173,7 +173,7 @@ impl ChangeProcessor {
 
     /// Warns about a MERGE table. The log has a change only under the name that its statement has used, and does not
     /// tell which member has the row.
-    pub fn check_merge_table(&mut self, options: &MySqlOptions, table: &TableId, members: &[TableId]) {
+    pub(crate) fn check_merge_table(&mut self, options: &MySqlOptions, table: &TableId, members: &[TableId]) {
         if !members.is_empty() && members.iter().chain([table]).any(|table| options.captures(table)) {
             self.warn(format!(
                 "{} is a MERGE table of {:.300}. A change is only in the topic of the table that its statement names, so \

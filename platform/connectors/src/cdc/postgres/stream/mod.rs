@@ -57,7 +57,7 @@ const EPOCH_US: i64 = 946_684_800_000_000;
 const INVALID_LSN: u64 = 0;
 
 /// Reads the log.
-pub struct ReplicationStream {
+pub(crate) struct ReplicationStream {
     log: Connection,
     catalog: Connection,
     /// By object id; `None` for tables that are not captured.
@@ -116,7 +116,7 @@ pub struct ReplicationStream {
 
 impl ReplicationStream {
     /// Opens the stream at a position.
-    pub async fn open(
+    pub(crate) async fn open(
         options: &PostgresOptions,
         address: &Address,
         mut catalog: Connection,
@@ -193,7 +193,7 @@ impl ReplicationStream {
     }
 
     /// Changes up to this position are committed in the topics.
-    pub fn committed(&mut self, position: &SourceOffset) {
+    pub(crate) fn committed(&mut self, position: &SourceOffset) {
         debug_assert!(
             position.commit_lsn <= self.position.confirmable_lsn(),
             "the server may delete only the log that was read"
@@ -206,22 +206,22 @@ impl ReplicationStream {
     }
 
     /// Changes up to this position are in the topics, but the server has to keep them for a standby cluster.
-    pub fn held_for_standby(&mut self, position: &SourceOffset) {
+    pub(crate) fn held_for_standby(&mut self, position: &SourceOffset) {
         self.held_lsn = Some(position.confirmable_lsn());
     }
 
     /// The warnings about the publication, truncations and repeated rows.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let own = self.warnings.iter().chain(&self.truncation).cloned();
         own.chain(self.position.keyless.warning()).collect()
     }
 
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.last_poll.has_backlog(&self.position.progress)
     }
 
     /// The next changes. `publication` is its last known state.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         options: &PostgresOptions,
         publication: &mut Publication,
@@ -635,7 +635,7 @@ impl ReplicationStream {
     }
 
     /// Applies a signal. An invalid one is logged.
-    pub async fn signal(
+    pub(crate) async fn signal(
         &mut self,
         options: &PostgresOptions,
         signal: serde_json::Value,

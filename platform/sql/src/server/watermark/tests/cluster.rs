@@ -30,7 +30,7 @@ use crate::server::partition_group::PartitionGroup;
 use crate::settings::Settings;
 use crate::tests::SeededRng;
 
-pub struct SimCluster {
+pub(crate) struct SimCluster {
     pub clock_ms: i64,
     pub metastore: Metastore,
     /// Of each topic.
@@ -73,7 +73,7 @@ struct Running {
 }
 
 impl SimCluster {
-    pub fn new(partitions: i32, clock_ms: i64) -> SimCluster {
+    pub(crate) fn new(partitions: i32, clock_ms: i64) -> SimCluster {
         SimCluster {
             clock_ms,
             metastore: Metastore::default(),
@@ -84,7 +84,7 @@ impl SimCluster {
     }
 
     /// Applies statements. With several partitions, queries repartition the topics that no query writes, as by default.
-    pub fn run(&mut self, text: &str) {
+    pub(crate) fn run(&mut self, text: &str) {
         for parsed in language::statements(text).unwrap() {
             let sources = self.metastore.catalog.sources.values();
             let unplaced = sources.filter(|source| source.query.is_none() && self.partitions > 1);
@@ -147,7 +147,7 @@ impl SimCluster {
         }
     }
 
-    pub fn append(&mut self, mut record: ConsumedRecord) {
+    pub(crate) fn append(&mut self, mut record: ConsumedRecord) {
         let log = self
             .logs
             .entry((record.topic.clone(), record.partition))
@@ -156,13 +156,13 @@ impl SimCluster {
         log.push(record);
     }
 
-    pub fn records(&self, topic: &str) -> impl Iterator<Item = &ConsumedRecord> {
+    pub(crate) fn records(&self, topic: &str) -> impl Iterator<Item = &ConsumedRecord> {
         let logs = self.logs.iter().filter(move |((name, _), _)| **name == *topic);
         logs.flat_map(|(_, log)| log)
     }
 
     /// The errors of the queries whose results have one of these names.
-    pub fn faults(&self, results: &[&str]) -> Vec<RecordErrorKind> {
+    pub(crate) fn faults(&self, results: &[&str]) -> Vec<RecordErrorKind> {
         let tasks = self
             .tasks
             .iter()
@@ -171,19 +171,19 @@ impl SimCluster {
     }
 
     /// The keys in the committed state of all tasks.
-    pub fn state_keys(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn state_keys(&self) -> impl Iterator<Item = Vec<u8>> {
         let states = self.tasks.iter().map(|task| task.committed.state.clone());
         states.flat_map(MemoryStore::into_entries).map(|(key, _)| key)
     }
 
-    pub fn sorts(&self, result: &str) -> bool {
+    pub(crate) fn sorts(&self, result: &str) -> bool {
         self.tasks
             .iter()
             .any(|task| task.query.into == result && task.plan.sorts)
     }
 
     /// Lets random tasks take random steps. With faults, they also crash, pause and resume.
-    pub fn stumble(&mut self, steps: i64, has_faults: bool, rng: &mut SeededRng) {
+    pub(crate) fn stumble(&mut self, steps: i64, has_faults: bool, rng: &mut SeededRng) {
         for _ in 0..steps {
             let at = rng.below(self.tasks.len() as i64) as usize;
             let amount = [1, 3, 1000][rng.below(3) as usize];
@@ -201,7 +201,7 @@ impl SimCluster {
     }
 
     /// Runs all tasks, until none has written or read anything for a while.
-    pub fn catch_up(&mut self) {
+    pub(crate) fn catch_up(&mut self) {
         let mut quiet_rounds = 0;
         while quiet_rounds < 3 {
             let offsets = |cluster: &SimCluster| {

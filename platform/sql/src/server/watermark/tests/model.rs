@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-pub const IDLE_MS: i64 = 30_000;
-pub const DAY_MS: i64 = 86_400_000;
+pub(crate) const IDLE_MS: i64 = 30_000;
+pub(crate) const DAY_MS: i64 = 86_400_000;
 
 /// A record, as its producer writes it.
 #[derive(Clone, Copy, Debug)]
-pub struct Upload {
+pub(crate) struct Upload {
     pub clock_ms: i64,
     pub topic: &'static str,
     pub partition: i32,
@@ -30,7 +30,7 @@ impl Upload {
 
 /// A row of a stream, with the state of its source partition when it was written.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub(crate) struct Row {
     pub upload: Upload,
     /// The partition's own time.
     pub partition_ms: i64,
@@ -46,7 +46,7 @@ struct Partition {
 }
 
 /// The source partitions of one query.
-pub struct Sources {
+pub(crate) struct Sources {
     partitions: BTreeMap<(&'static str, i32), Partition>,
     pub rows: Vec<Row>,
     clock_ms: i64,
@@ -54,7 +54,7 @@ pub struct Sources {
 
 impl Sources {
     /// `uploads` has the rows that pass the query's filters. The query runs from `start_ms` to `end_ms`.
-    pub fn new(
+    pub(crate) fn new(
         topics: &[&'static str],
         partitions: i32,
         uploads: &[Upload],
@@ -123,12 +123,12 @@ impl Sources {
             .unwrap()
     }
 
-    pub fn partition_ms(&self, row: &Row) -> i64 {
+    pub(crate) fn partition_ms(&self, row: &Row) -> i64 {
         self.partitions[&(row.upload.topic, row.upload.partition)].time_ms
     }
 
     /// The least time of a partition that has all rows of a key.
-    pub fn key_ms(&self, k: i64) -> i64 {
+    pub(crate) fn key_ms(&self, k: i64) -> i64 {
         let rows = self
             .rows
             .iter()
@@ -138,7 +138,7 @@ impl Sources {
     }
 
     /// Rule 3: no window may close beyond this time.
-    pub fn watermark_max_ms(&self) -> i64 {
+    pub(crate) fn watermark_max_ms(&self) -> i64 {
         self.partitions
             .values()
             .map(|partition| partition.followed_ms)
@@ -147,7 +147,7 @@ impl Sources {
     }
 
     /// Rule 3: each window has to close up to this time, if the query has had all partitions idle at `settled_ms`.
-    pub fn watermark_min_ms(&self, settled_ms: i64) -> i64 {
+    pub(crate) fn watermark_min_ms(&self, settled_ms: i64) -> i64 {
         assert!(settled_ms <= self.clock_ms);
         let followed_ms = self.leading_ms().min(settled_ms - IDLE_MS);
         self.partitions
@@ -160,7 +160,7 @@ impl Sources {
 
 /// What may become of a row in one of its windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub(crate) enum Fate {
     Counts,
     MayBeLate,
     IsLate,
@@ -168,7 +168,7 @@ pub enum Fate {
 
 /// How a window gets its rows.
 #[derive(Clone, Copy, Debug)]
-pub struct Path {
+pub(crate) struct Path {
     /// Whether no join or other query comes before it.
     pub is_direct: bool,
     /// Whether it groups by the key of its source.
@@ -177,7 +177,7 @@ pub struct Path {
 
 impl Row {
     /// `closes_ms` is the end of the window plus its grace period.
-    pub fn fate(&self, closes_ms: i64, path: Path, all: &[Row]) -> Fate {
+    pub(crate) fn fate(&self, closes_ms: i64, path: Path, all: &[Row]) -> Fate {
         let is_elsewhere =
             |other: &Row| other.upload.k == self.upload.k && other.upload.partition != self.upload.partition;
         // Rule 4
@@ -198,7 +198,7 @@ impl Row {
 }
 
 /// Rules 5 and 6: the row of a table's key at a time, if each partition is in the order of time.
-pub fn row_at(uploads: &[Upload], topic: &str, k: i64, time_ms: i64) -> Option<Upload> {
+pub(crate) fn row_at(uploads: &[Upload], topic: &str, k: i64, time_ms: i64) -> Option<Upload> {
     let changes = uploads
         .iter()
         .filter(|change| change.topic == topic && change.k == k && change.time_ms <= time_ms);

@@ -10,13 +10,13 @@ use super::cluster::SimCluster;
 use super::model::{DAY_MS, IDLE_MS, Sources, Upload};
 use crate::tests::SeededRng;
 
-pub const START_MS: i64 = 100 * DAY_MS;
-pub const KEYS: i64 = 5;
+pub(crate) const START_MS: i64 = 100 * DAY_MS;
+pub(crate) const KEYS: i64 = 5;
 
 /// The pause between two checks of an idle cluster.
 const CHECK_MS: i64 = 20_000;
 
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub partitions: i32,
     pub uploads: Vec<Upload>,
     /// Whether the sources have their times in a column.
@@ -37,7 +37,7 @@ struct Producer {
 
 impl Scenario {
     /// Rows in the order of time, one producer after the other.
-    pub fn in_order(topics: &[&'static str], rng: &mut SeededRng) -> Scenario {
+    pub(crate) fn in_order(topics: &[&'static str], rng: &mut SeededRng) -> Scenario {
         let partitions = 1 + rng.below(4) as i32;
         // Keys follow SQL's partitioner, another one, or none.
         let partitioner = rng.below(3);
@@ -75,7 +75,7 @@ impl Scenario {
     }
 
     /// Also draws wrong clocks, producers that are offline for a while, and single rows with odd times.
-    pub fn with_trouble(topics: &[&'static str], rng: &mut SeededRng) -> Scenario {
+    pub(crate) fn with_trouble(topics: &[&'static str], rng: &mut SeededRng) -> Scenario {
         let mut scenario = Scenario::in_order(topics, rng);
         let span_ms = scenario.last_upload_ms() - START_MS;
         let odd_in = [i64::MAX, i64::MAX, 30, 5][rng.below(4) as usize];
@@ -107,7 +107,7 @@ impl Scenario {
     }
 
     /// Adds a few rows that are ahead of the others by this much. They have a key of their own, and negative ids.
-    pub fn add_strays(&mut self, topic: &'static str, lead_ms: i64, rng: &mut SeededRng) {
+    pub(crate) fn add_strays(&mut self, topic: &'static str, lead_ms: i64, rng: &mut SeededRng) {
         for number in 0..rng.below(3) {
             let at = rng.below(self.uploads.len() as i64) as usize;
             let next = self.uploads[at];
@@ -129,7 +129,7 @@ impl Scenario {
     }
 
     /// By then, each query has found all partitions idle, even behind a join that had to find that first.
-    pub fn settled_ms(&self) -> i64 {
+    pub(crate) fn settled_ms(&self) -> i64 {
         self.last_upload_ms() + 4 * IDLE_MS
     }
 
@@ -138,13 +138,13 @@ impl Scenario {
     }
 
     /// The model's view of the streams that a query reads.
-    pub fn sources(&self, topics: &[&'static str], passes: impl Fn(&Upload) -> bool) -> Sources {
+    pub(crate) fn sources(&self, topics: &[&'static str], passes: impl Fn(&Upload) -> bool) -> Sources {
         let passing: Vec<_> = self.uploads.iter().copied().filter(passes).collect();
         Sources::new(topics, self.partitions, &passing, START_MS, self.end_ms())
     }
 
     /// Runs queries over the streams `a` and `b` and the tables `t` and `u`. `halfway` is run amid the uploads.
-    pub fn run(&self, statements: &str, halfway: &str, rng: &mut SeededRng) -> SimCluster {
+    pub(crate) fn run(&self, statements: &str, halfway: &str, rng: &mut SeededRng) -> SimCluster {
         println!(
             "{} partitions, backlog: {}, column: {}; {statements} {halfway}",
             self.partitions, self.is_backlog, self.has_column
@@ -202,12 +202,12 @@ impl Scenario {
 }
 
 /// The value of a result's record; `None` for a tombstone.
-pub fn value_of(record: &ConsumedRecord) -> Option<Value> {
+pub(crate) fn value_of(record: &ConsumedRecord) -> Option<Value> {
     Some(serde_json::from_slice(record.value.as_ref()?).unwrap())
 }
 
 /// The last value of each key in a table's topic.
-pub fn table_rows(cluster: &SimCluster, topic: &str) -> Vec<Value> {
+pub(crate) fn table_rows(cluster: &SimCluster, topic: &str) -> Vec<Value> {
     let rows: BTreeMap<_, _> = cluster
         .records(topic)
         .map(|record| (&record.key, value_of(record)))
