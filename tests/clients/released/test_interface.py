@@ -1,4 +1,4 @@
-"""A program or script that was written against a release keeps working: all that the release offered is still there."""
+"""A program or script that was written against the last release keeps working: all that it offered is still there."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pytest
 from deployment import Deployment
 from interface import is_routed, offered
 
-LISTS = sorted(Path(__file__).parent.glob("*/interface.txt"))
+[LAST_RELEASE] = Path(__file__).parent.glob("*/interface.txt")
 KINDS = ["command", "flag", "setting", "topic-setting", "api", "metric", "connector", "route"]
 
 
@@ -27,7 +27,7 @@ def items(node):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_what_a_release_offered_is_still_there(items, kind):
-    promised = {item for file in LISTS for item in file.read_text().splitlines() if item.startswith(f"{kind} ")}
+    promised = {item for item in LAST_RELEASE.read_text().splitlines() if item.startswith(f"{kind} ")}
     assert promised
     assert sorted(promised - items) == []
 

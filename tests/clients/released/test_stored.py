@@ -30,7 +30,7 @@ from client import eventually
 HERE = Path(__file__).parent
 ARCHIVES = sorted(str(path.relative_to(HERE)).removesuffix(".tar.xz") for path in HERE.glob("*/*.tar.xz"))
 assert ARCHIVES
-WITH_BUCKET = ["98556c49/one-node", "83b02f92/one-node", "844a3350/one-node", "f058068b/one-node", "100146ef/one-node"]
+WITH_BUCKET = ["98556c49/one-node", "83b02f92/one-node", "844a3350/one-node", "f058068b/one-node", "100146ef/one-node", "9a2bd791/one-node"]
 
 
 def unpack(name, folder):

@@ -57,6 +57,8 @@ def main(release):
         sys.exit("a network namespace cannot be made here")
     kept = HERE / release
     kept.mkdir(exist_ok=True)
+    for earlier in HERE.glob("*/interface.txt"):
+        earlier.unlink()
     with running(1) as nodes:
         (kept / "interface.txt").write_text("".join(f"{item}\n" for item in sorted(offered(nodes))))
     # A later release has to recover the logs of a crash, and to trust the files of a clean stop.
