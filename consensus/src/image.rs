@@ -109,7 +109,7 @@ pub fn safe_min_isr(replicas: usize) -> usize {
 impl PartitionState {
     /// The `min.insync.replicas` of this partition with `klamm.cluster.safe.defaults`, unless a setting says otherwise.
     ///
-    /// A controller of 0.5.0 assumes 2 for two replicas too, and makes the one that leaves the ISR eligible. The leader
+    /// A stored ELR may name the one of two replicas that has left the ISR. That replica can be elected, so the leader
     /// must not commit records alone then.
     pub fn safe_min_isr(&self) -> usize {
         match self.leader != NO_LEADER && !self.elr().is_empty() {

@@ -1,4 +1,4 @@
-//! How the router treats requests of every API, generated from their schemas.
+//! How the codec treats requests of every API, generated from their schemas.
 
 use bytes::Bytes;
 use klamm_protocol::messages::api;

@@ -156,7 +156,7 @@ pub struct TopicConfig {
 
 impl TopicConfig {
     /// The settings of a topic whose own settings are `overrides`. Invalid ones are left out;
-    /// [`misfits`](super::misfits) names them.
+    /// [`invalid_settings`](super::invalid_settings) names them.
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let view = TopicValues { values, overrides };
         let policies = view.text("cleanup.policy");

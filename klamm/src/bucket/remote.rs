@@ -85,7 +85,7 @@ pub(crate) fn open(config: &BrokerConfig, scheme: &str, location: &str) -> Resul
         has_role: setting(config, ROLE).is_some_and(|value| value.eq_ignore_ascii_case("true")),
         within: WRITE_TIME,
     };
-    let objects = ObjectBucket::open_with(access, options, &environment)?
+    let objects = ObjectBucket::open(access, options, &environment)?
         .ok_or_else(|| format!("there is no access key: set {wanted} or {ROLE}=true"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

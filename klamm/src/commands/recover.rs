@@ -1,6 +1,6 @@
 //! `klamm cluster recover`: makes a cluster of a stopped survivor, when the majority of the voters is lost for good.
 //!
-//! `klamm_consensus::Recovery` does the work; this module has the arguments and the messages.
+//! `klamm_consensus::QuorumRecovery` does the work; this module has the arguments and the messages.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;

@@ -391,7 +391,7 @@ async fn serve(
             let brokers = (port.brokers.clone()).filter(|_| settings.local_only || settings.users.is_some());
             let mut logins = CatalogLogins::default();
             (logins.users, logins.brokers) = (settings.users.clone(), brokers.clone());
-            let mut part: PlatformService = tables.catalog_with_logins(Arc::clone(&may_read), logins);
+            let mut part: PlatformService = tables.catalog(Arc::clone(&may_read), logins);
             part.limits.connections = part.limits.connections.min(port.connections);
             let part_config = part_server::PartConfig {
                 brokers,

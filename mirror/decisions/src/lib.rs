@@ -1,4 +1,4 @@
-//! The decisions of a standby cluster ([the design](../../../docs/internals/decisions/standby.md)).
+//! The decisions of `klamm mirror` and of a standby cluster ([the design](../../../docs/internals/decisions/standby.md)).
 //!
 //! The `runner` is the loop of a link, and the `journal` has its `state`. While it is `following` a verified `source`, `follower`
 //! takes cuts, with the offsets from the `coordinator_logs`, and `tracker` decides which of them are complete. `phases` takes the

@@ -180,16 +180,8 @@ impl ObjectBucket {
     /// Sends nothing yet. `None` if neither `access` nor the variables have credentials.
     ///
     /// # Errors
-    /// What is wrong with either.
-    pub fn open(access: BucketAccess<'_>, environment: Environment) -> Result<Option<ObjectBucket>, String> {
-        ObjectBucket::open_with(access, AmazonOptions::default(), environment)
-    }
-
-    /// The same, with options for S3.
-    ///
-    /// # Errors
-    /// Also if another cloud gets such options.
-    pub fn open_with(
+    /// What is wrong with either, or that another cloud gets options for S3.
+    pub fn open(
         access: BucketAccess<'_>,
         options: AmazonOptions<'_>,
         environment: Environment,
@@ -418,11 +410,15 @@ mod tests {
         for cloud in CLOUDS {
             let access = access(cloud, "http://127.0.0.1:1", None);
             assert!(
-                ObjectBucket::open(access, &|_| None).unwrap().is_none(),
+                ObjectBucket::open(access, AmazonOptions::default(), &|_| None)
+                    .unwrap()
+                    .is_none(),
                 "{cloud:?}"
             );
             assert!(
-                ObjectBucket::open(access, &of_a_pod).unwrap().is_none(),
+                ObjectBucket::open(access, AmazonOptions::default(), &of_a_pod)
+                    .unwrap()
+                    .is_none(),
                 "{cloud:?}"
             );
         }
@@ -433,7 +429,11 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
         for (cloud, secret) in CLOUDS.into_iter().zip(SECRETS) {
-            let objects = ObjectBucket::open(access(cloud, &endpoint, Some(secret)), &|_| None);
+            let objects = ObjectBucket::open(
+                access(cloud, &endpoint, Some(secret)),
+                AmazonOptions::default(),
+                &|_| None,
+            );
             let failure = objects
                 .unwrap()
                 .unwrap()
@@ -466,7 +466,9 @@ mod tests {
             within: Duration::from_secs(60),
             ..access(cloud, &endpoint, Some(secret))
         };
-        ObjectBucket::open(access, &|_| None).unwrap().unwrap()
+        ObjectBucket::open(access, AmazonOptions::default(), &|_| None)
+            .unwrap()
+            .unwrap()
     }
 
     #[tokio::test]

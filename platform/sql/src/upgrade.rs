@@ -45,9 +45,16 @@ pub(crate) fn owner_of(command: &Value) -> Option<String> {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PresentTimes {
     /// Replaces `latestMs`.
-    pub latest_present_ms: Option<i64>,
+    latest_present_ms: Option<i64>,
     /// Bounds the partition's own time, as `limitMs` does.
-    pub greatest_present_ms: Option<i64>,
+    greatest_present_ms: Option<i64>,
+}
+
+impl PresentTimes {
+    pub(crate) fn convert(self, latest_ms: &mut Option<i64>, limit_ms: &mut Option<i64>) {
+        *latest_ms = self.latest_present_ms.or(*latest_ms);
+        *limit_ms = limit_ms.iter().copied().chain(self.greatest_present_ms).min();
+    }
 }
 
 #[cfg(test)]

@@ -198,13 +198,8 @@ impl Tables {
         }
     }
 
-    /// The REST catalog.
-    pub fn catalog(&self, may_read: ReadAuthorizer) -> PlatformService {
-        self.catalog_with_logins(may_read, CatalogLogins::default())
-    }
-
     /// The REST catalog of a port with these logins, which it exchanges for tokens.
-    pub fn catalog_with_logins(&self, may_read: ReadAuthorizer, logins: CatalogLogins) -> PlatformService {
+    pub fn catalog(&self, may_read: ReadAuthorizer, logins: CatalogLogins) -> PlatformService {
         catalog::part(Arc::clone(&self.node), may_read, logins)
     }
 

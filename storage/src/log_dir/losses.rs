@@ -142,12 +142,14 @@ impl LossNote {
 }
 
 impl LogDir {
-    /// The losses of the last [`KEPT_MS`]. Removes older ones, and nothing that has another name.
-    pub fn losses(&self, now_ms: i64) -> io::Result<Vec<LossNote>> {
+    #[cfg(test)]
+    pub(crate) fn losses(&self, now_ms: i64) -> io::Result<Vec<LossNote>> {
         self.losses_after_takeover(now_ms, &|_| None)
     }
 
-    /// [`LogDir::losses`], which also settles the spare folders. `takeover_end` gives the end of a log, by its name, at the
+    /// The losses of the last [`KEPT_MS`]. Removes older ones, and nothing that has another name.
+    ///
+    /// It also settles the spare folders. `takeover_end` gives the end of a log, by its name, at the
     /// time when its standby became the primary. The spare records from there on are lost, and the log has the others.
     pub fn losses_after_takeover(
         &self,

@@ -224,7 +224,7 @@ impl TopicRef {
 
 impl Handler<'_> {
     /// Compares a consumer's request with its connection's previous one. `None` if it has to read all its partitions
-    /// each time, or has a session. The router has removed repeated partitions.
+    /// each time, or has a session. The codec has removed repeated partitions.
     pub(super) fn repeat_previous(&mut self, request: &FetchRequest) -> Option<Box<RepeatedFetch>> {
         let version = self.caller.version;
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();

@@ -1,8 +1,8 @@
 //! `/health/in-sync`: whether any one node of the cluster may stop. For a probe of Kubernetes: whether this broker belongs in a
 //! Service.
 //!
-//! The probe is a parameter rather than a path, so that a pod with an image of 0.2.0 still gets ready. Manifests of that time
-//! lack the parameter, and all their pods would leave the Service together. So the kubelet's `User-Agent` counts too.
+//! A probe says so by a parameter. Stored manifests may lack it, and all their pods would leave the Service together. So the
+//! kubelet's `User-Agent` counts too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

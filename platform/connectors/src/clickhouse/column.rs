@@ -240,7 +240,7 @@ fn nested_part(data: &Data, member: &str) -> Result<Data, String> {
     })
 }
 
-/// Whether a value has named members. A big number is represented as a struct too, but is no row.
+/// Whether a value has named members.
 fn is_row(value: &Value) -> bool {
     matches!(value, Value::Struct(_) | Value::Map(_))
 }

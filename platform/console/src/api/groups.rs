@@ -52,7 +52,7 @@ enum Sort {
 pub(crate) struct ListParams {
     #[serde(default)]
     sort: Sort,
-    /// Whether to include internal groups. Released versions always did, so that is the default.
+    /// Whether to include internal groups. The default includes them.
     internal: Option<bool>,
 }
 

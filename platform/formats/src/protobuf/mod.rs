@@ -30,7 +30,7 @@ pub(crate) use from_model::from_model;
 pub use messages::MessageCodec;
 pub use numbers::with_exponents;
 pub use to_model::MessageShape;
-pub use values::single_value as single;
+pub use values::single_value;
 
 /// The name of the file itself during compilation; no other file imports it.
 const NAME: &str = "__registered.proto";

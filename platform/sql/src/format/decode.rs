@@ -262,7 +262,7 @@ impl ColumnDecoder<'_> {
             }
             (Data::Struct(parts), ..)
                 if self.language == SchemaType::Protobuf
-                    && let Some(single) = protobuf::single(schema, parts) =>
+                    && let Some(single) = protobuf::single_value(schema, parts) =>
             {
                 let (schema, value) = single?;
                 self.value(&schema, &value, ty)?

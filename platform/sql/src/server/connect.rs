@@ -251,7 +251,7 @@ impl ConnectSession {
                 }
                 let request = request.uri(format!("{}{path}", url.path().trim_end_matches('/')));
                 let request = request.body(body.into()).map_err(|error| error.to_string())?;
-                // `ask` retries a request only on a reused connection, and this new client has none.
+                // `call` retries a request only on a reused connection, and this new client has none.
                 web::Client::of(url, None)?.call(request).await
             }
         }

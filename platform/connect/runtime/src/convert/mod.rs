@@ -146,7 +146,7 @@ impl Converter {
     }
 }
 
-/// A task's converter. Programs match on [`Converter`], so further classes are added here.
+/// A task's converter: a plain [`Converter`], or a class that wraps another one or writes headers.
 #[derive(Debug)]
 pub(crate) enum Codec {
     Converter(Converter),
@@ -160,7 +160,6 @@ pub(crate) enum Codec {
 }
 
 impl Codec {
-    /// As [`Converter::of`].
     pub(crate) fn from_config(raw_config: &RawConfig, role: &str) -> Result<Codec, ConnectError> {
         let class = raw_config.get(role).map_or("", |class| class.trim());
         if classes::is_binary(class) {

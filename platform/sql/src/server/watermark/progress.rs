@@ -66,12 +66,7 @@ impl InputProgress {
     pub(crate) fn decode(committed: &CommittedOffset) -> Option<InputProgress> {
         let mut progress: InputProgress = serde_json::from_str(&committed.metadata).ok()?;
         let present: PresentTimes = serde_json::from_str(&committed.metadata).ok()?;
-        progress.latest_ms = present.latest_present_ms.or(progress.latest_ms);
-        progress.limit_ms = progress
-            .limit_ms
-            .into_iter()
-            .chain(present.greatest_present_ms)
-            .min();
+        present.convert(&mut progress.latest_ms, &mut progress.limit_ms);
         (progress.processed == committed.offset).then_some(progress)
     }
 
