@@ -9,11 +9,11 @@ use super::{RestoredTopic, TopicPlan};
 use crate::commands::restore::tables;
 
 #[derive(Default)]
-pub struct TablePlan {
+pub(crate) struct TablePlan {
     pub line: Option<String>,
 }
 
-pub async fn plan(_: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Findings) {
+pub(crate) async fn plan(_: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Findings) {
     for plan in plans
         .iter()
         .filter(|plan| tables::mode(plan.topic.original).is_some())
@@ -27,7 +27,7 @@ pub async fn plan(_: &Admin, plans: &mut [TopicPlan<'_>], findings: &mut Finding
 }
 
 impl TablePlan {
-    pub fn changes(&self, _: &RestoredTopic<'_>, _: Uuid) -> Vec<ConfigChange> {
+    pub(crate) fn changes(&self, _: &RestoredTopic<'_>, _: Uuid) -> Vec<ConfigChange> {
         Vec::new()
     }
 }
