@@ -3,7 +3,7 @@
 //!
 //! [`data`] is the one model of schemas and values, that of Kafka Connect. A [`Codec`] maps a schema in [`avro`],
 //! [`json_schema`] or [`protobuf`] to that model as Confluent's converters do, and converts values in both directions.
-//! [`frame`] finds the id of a record's schema. [`json`] and [`csv`] need no registry.
+//! [`frame`] finds the id of a record's schema. [`json`] and [`csv`] need no registry. [`rules`] says which schemas Klamm may write with.
 //! [`java_regex`] and [`time`] have Java's regular expressions and date patterns. [`meter`] bounds the memory of values.
 
 pub mod avro;
@@ -20,6 +20,7 @@ pub mod mapping;
 pub mod meter;
 pub mod postgres_time;
 pub mod protobuf;
+pub mod rules;
 pub mod time;
 
 pub use codec::{Codec, ConverterOptions, References, SchemaType};

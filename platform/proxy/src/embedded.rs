@@ -161,6 +161,7 @@ async fn look_up(schemas: &Schemas, named: &SchemaSelector) -> Result<Registered
             "subjects in a context are not supported",
         ));
     }
+    schemas.check_writable(&version.subject, Some(version.id)).await?;
     let (id, codec) = schemas.codec(SchemaKey::Id(version.id)).await?;
     Ok(RegisteredSchema {
         id,

@@ -8,7 +8,7 @@ use klamm_client::Options;
 use klamm_formats::frame::SchemaKey;
 use klamm_formats::json::Json;
 use klamm_formats::protobuf::MessageCodec;
-use klamm_formats::{Codec, avro};
+use klamm_formats::{Codec, avro, rules};
 use klamm_http::{Account, PlatformService};
 
 use crate::error::RegistryError;
@@ -20,7 +20,7 @@ use crate::rest::rights::{self, Operation, Requester, SubjectAuthorizer};
 use crate::schema::ParsedSchema;
 use crate::state::{DeletedFilter, State};
 use crate::store::Store;
-use crate::subject::{ANY_CONTEXT, DEFAULT_CONTEXT, resolve_reference};
+use crate::subject::{ANY_CONTEXT, DEFAULT_CONTEXT, context_of, resolve_reference};
 use crate::validator::{self, SchemaValidator};
 
 /// A summary of a subject.
@@ -309,13 +309,37 @@ impl Schemas {
         self.2.read(&self.0, self.1.as_ref(), bytes, header).await
     }
 
+    /// Checks that Klamm may write a subject's records with the schema of this id. Without an id, it checks the rules that
+    /// a new version would inherit. It requires no right: the caller checks the right to the schema.
+    ///
+    /// # Errors
+    /// [`RegistryError::NotPermitted`] with the refusal of [`rules::check_writable`], or if there is no such id.
+    pub async fn check_writable(&self, subject: &str, id: Option<i32>) -> Result<(), RegistryError> {
+        let check = |state: &State| {
+            let content = match id {
+                Some(id) => {
+                    let content = state.content(context_of(subject), id);
+                    Some(content.ok_or_else(|| RegistryError::IdNotFound(id.to_string()))?)
+                }
+                None => state
+                    .version(subject, -1, DeletedFilter::Present)
+                    .map(|latest| &latest.content),
+            };
+            let own = content.and_then(|content| content.rule_set.as_deref());
+            let configured = state.config_for(Some(subject)).rules();
+            rules::check_writable(subject, own, configured).map_err(RegistryError::NotPermitted)
+        };
+        self.0.query(check).await
+    }
+
     /// An encoder for a version of a subject, -1 for the latest.
     ///
     /// # Errors
-    /// If it does not exist.
+    /// If it does not exist, or [has a rule for writing](Schemas::check_writable).
     pub async fn writer(&self, subject: &str, version: i32) -> Result<SchemaEncoder, RegistryError> {
         let version = self.version(subject, version).await?;
         let id = version.id;
+        self.check_writable(&version.subject, Some(id)).await?;
         // The subject may be in a context, which has ids of its own.
         let parse = move |state: &State| {
             let content = &version.content;

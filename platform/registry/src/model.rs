@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(crate) use klamm_formats::SchemaType;
+pub(crate) use klamm_formats::rules::{Rule, RuleSet};
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
@@ -91,144 +92,33 @@ impl Metadata {
     }
 }
 
-/// A rule of a data contract. The registry only stores it; clients carry it out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Rule {
-    /// Unique in its set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-    /// Its documentation.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub doc: Option<String>,
-    /// `TRANSFORM` or `CONDITION`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kind: Option<String>,
-    /// When it applies.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub mode: Option<String>,
-    /// The executor's type.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub r#type: Option<String>,
-    /// The tags of the fields that it applies to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tags: Option<BTreeSet<String>>,
-    /// Its parameters.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub params: Option<BTreeMap<String, String>>,
-    /// Its body.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub expr: Option<String>,
-    /// The action after success.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub on_success: Option<String>,
-    /// The action after a failure.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub on_failure: Option<String>,
-    /// Whether it is disabled.
-    pub disabled: bool,
-}
-
-impl Rule {
-    fn hash(&self, md5: &mut Md5) {
-        let texts = [&self.name, &self.doc, &self.kind, &self.mode, &self.r#type];
-        texts.into_iter().flatten().for_each(|text| md5.update(text));
-        self.tags.iter().flatten().for_each(|tag| md5.update(tag));
-        for (name, value) in self.params.iter().flatten() {
-            md5.update(name);
-            md5.update(value);
-        }
-        let texts = [&self.expr, &self.on_success, &self.on_failure];
-        texts.into_iter().flatten().for_each(|text| md5.update(text));
-        if self.disabled {
-            md5.update([1]);
-        }
+fn hash_rule(rule: &Rule, md5: &mut Md5) {
+    let texts = [&rule.name, &rule.doc, &rule.kind, &rule.mode, &rule.r#type];
+    texts.into_iter().flatten().for_each(|text| md5.update(text));
+    rule.tags.iter().flatten().for_each(|tag| md5.update(tag));
+    for (name, value) in rule.params.iter().flatten() {
+        md5.update(name);
+        md5.update(value);
+    }
+    let texts = [&rule.expr, &rule.on_success, &rule.on_failure];
+    texts.into_iter().flatten().for_each(|text| md5.update(text));
+    if rule.disabled {
+        md5.update([1]);
     }
 }
 
-/// The rules of a data contract.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct RuleSet {
-    /// Rules for reading records of other versions.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub migration_rules: Option<Vec<Rule>>,
-    /// Rules for the content of records.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub domain_rules: Option<Vec<Rule>>,
-    /// Rules for encoded records.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub encoding_rules: Option<Vec<Rule>>,
-    /// Where the rules are carried out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub enable_at: Option<String>,
-}
-
-impl RuleSet {
-    /// Merges another one into it, which takes precedence for rules of the same name.
-    pub(crate) fn overridden_by(&self, other: &RuleSet) -> RuleSet {
-        fn merged(under: &Option<Vec<Rule>>, over: &Option<Vec<Rule>>) -> Option<Vec<Rule>> {
-            match (under, over) {
-                (Some(under), Some(over)) => {
-                    let kept = under
-                        .iter()
-                        .filter(|rule| over.iter().all(|other| other.name != rule.name));
-                    Some(kept.chain(over).cloned().collect())
-                }
-                (under, over) => over.clone().or_else(|| under.clone()),
-            }
-        }
-        RuleSet {
-            migration_rules: merged(&self.migration_rules, &other.migration_rules),
-            domain_rules: merged(&self.domain_rules, &other.domain_rules),
-            encoding_rules: merged(&self.encoding_rules, &other.encoding_rules),
-            enable_at: other.enable_at.clone().or_else(|| self.enable_at.clone()),
-        }
-    }
-
-    /// Checks names, types and modes.
-    ///
-    /// # Errors
-    /// The defect of the first invalid rule.
-    pub fn check(&self) -> Result<(), String> {
-        const DOMAIN: &[&str] = &["WRITE", "READ", "WRITEREAD"];
-        let kinds = [
-            (
-                &self.migration_rules,
-                "Migration",
-                &["UPGRADE", "DOWNGRADE", "UPDOWN"][..],
-            ),
-            (&self.domain_rules, "Domain", DOMAIN),
-            (&self.encoding_rules, "Encoding", DOMAIN),
-        ];
-        let mut names = BTreeSet::new();
-        for (rules, kind, modes) in kinds {
-            for rule in rules.iter().flatten() {
-                let Some(name) = rule.name.as_deref().filter(|name| !name.is_empty()) else {
-                    return Err("Missing rule name".to_owned());
-                };
-                if !names.insert(name) {
-                    return Err(format!("Found rule with duplicate name '{name}'"));
-                }
-                if rule.r#type.is_none() {
-                    return Err(format!("Missing rule type of rule '{name}'"));
-                }
-                if !rule.mode.as_deref().is_some_and(|mode| modes.contains(&mode)) {
-                    return Err(format!("{kind} rules can only be {}", modes.join(", ")));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn hash(&self, md5: &mut Md5) {
-        let rules = [&self.migration_rules, &self.domain_rules, &self.encoding_rules];
-        let rules = rules.into_iter().flatten().flatten();
-        rules.for_each(|rule| rule.hash(md5));
-        self.enable_at
-            .iter()
-            .for_each(|environment| md5.update(environment));
-    }
+fn hash_rules(rule_set: &RuleSet, md5: &mut Md5) {
+    let rules = [
+        &rule_set.migration_rules,
+        &rule_set.domain_rules,
+        &rule_set.encoding_rules,
+    ];
+    let rules = rules.into_iter().flatten().flatten();
+    rules.for_each(|rule| hash_rule(rule, md5));
+    rule_set
+        .enable_at
+        .iter()
+        .for_each(|environment| md5.update(environment));
 }
 
 /// Identifies a schema's content everywhere: the same text, references, metadata and rules have the same guid in
@@ -300,7 +190,7 @@ impl SchemaContent {
         }
         if let Some(rules) = &self.rule_set {
             md5.update([1]);
-            rules.hash(&mut md5);
+            hash_rules(rules, &mut md5);
         }
         Guid(md5.finalize().into())
     }

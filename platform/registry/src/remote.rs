@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use klamm_client::{Admin, Cluster};
 use klamm_formats::frame::{self, SchemaKey};
-use klamm_formats::{Codec, ConverterOptions, SchemaType};
+use klamm_formats::{Codec, ConverterOptions, SchemaType, rules};
 use klamm_support::web::{StatusCode, WebError};
 use klamm_support::{Dial, web};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::model::Reference;
+use crate::model::{Reference, RuleSet};
 use crate::records::{DecodedValue, SchemaEncoder};
 use crate::registry::{REFERENCE_DEPTH_MAX, REFERENCES_MAX};
 use crate::subject;
@@ -41,6 +41,15 @@ struct SchemaResponse {
     schema: String,
     #[serde(default)]
     references: Vec<Reference>,
+    rule_set: Option<RuleSet>,
+}
+
+/// The rules in a subject's configuration.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ConfigResponse {
+    default_rule_set: Option<RuleSet>,
+    override_rule_set: Option<RuleSet>,
 }
 
 /// The URLs at which a broker's own registry may get the user's password: with TLS, or on this machine.
@@ -125,10 +134,15 @@ impl RemoteSchemas {
     /// See [`Schemas::writer`](crate::Schemas::writer).
     ///
     /// # Errors
-    /// If the user does not get the schema.
+    /// If the user does not get the schema, or it has a rule for writing.
     pub async fn writer(&self, subject: &str, version: i32) -> Result<SchemaEncoder, String> {
         let described: SchemaResponse = self.get(&version_path(subject, version)).await?;
         let id = described.id.ok_or("the registry names no id")?;
+        let config: ConfigResponse = self
+            .get(&format!("/config/{}?defaultToGlobal=true", escaped(subject)))
+            .await?;
+        let configured = [config.default_rule_set, config.override_rule_set];
+        rules::check_writable(subject, described.rule_set.as_ref(), configured)?;
         self.parse(id, subject, described).await
     }
 
@@ -203,13 +217,17 @@ async fn get_as_user(dial: &dyn Dial, url: &str) -> Result<Vec<u8>, WebError> {
 }
 
 fn version_path(subject: &str, version: i32) -> String {
+    format!("/subjects/{}/versions/{version}", escaped(subject))
+}
+
+fn escaped(subject: &str) -> String {
     let escaped = subject
         .bytes()
         .map(|byte| match byte.is_ascii_alphanumeric() || byte == b'-' {
             true => char::from(byte).to_string(),
             false => format!("%{byte:02X}"),
         });
-    format!("/subjects/{}/versions/{version}", String::from_iter(escaped))
+    String::from_iter(escaped)
 }
 
 #[cfg(test)]

@@ -240,6 +240,9 @@ impl Server {
         if let Some(source) = &created {
             self.schemas.lock().await.validate(source).await?;
         }
+        if let Some((_, query)) = &query {
+            self.schemas.lock().await.validate_sink(&query.sink).await?;
+        }
         let mut warnings = Vec::new();
         if let Some(topic) = &tried.topic {
             let writer = query.as_ref().map(|(_, query)| query);

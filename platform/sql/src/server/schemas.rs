@@ -35,6 +35,8 @@ pub(crate) struct SchemaCache {
     chosen: BTreeMap<(i32, String), Codec>,
     /// Schemas for writing keys and values, by topic: the id, and a codec unless the values are plain JSON.
     written: [BTreeMap<String, (i32, Option<Codec>)>; 2],
+    /// The ids that a statement names for writing keys and values, once they have passed [`SchemaCache::check_writable`].
+    writable: [Option<i32>; 2],
 }
 
 /// A row encoded with a schema and prefixed with the schema's id, or the reason why the row does not fit.
@@ -283,6 +285,7 @@ impl SchemaCache {
             read: BTreeMap::new(),
             chosen: BTreeMap::new(),
             written: Default::default(),
+            writable: [None; 2],
         }
     }
 
@@ -461,6 +464,7 @@ impl SchemaCache {
             let Some(row) = part.take_row(&mut written)? else {
                 continue;
             };
+            self.check_writable(part, part.format.schema_id).await?;
             let latest = match part.format.schema_id {
                 None => self.with_latest(part, &row).await?,
                 Some(_) => None,
@@ -527,6 +531,16 @@ impl SchemaCache {
         Ok(Some(encoded))
     }
 
+    /// Refuses a schema that has a rule for writing. Without an id, it checks the subject's latest schema, whose rules
+    /// a new version inherits.
+    async fn check_writable(&self, part: SubjectFormat<'_>, id: Option<i32>) -> Result<(), ServerError> {
+        let subject = part.subject();
+        let checked = self
+            .registry
+            .call(async move |all| all.check_writable(&subject, id).await);
+        checked.await.map_err(|refusal| registry_error(&refusal))
+    }
+
     async fn latest_id(&self, subject: String) -> Result<Option<i32>, ServerError> {
         match self
             .registry
@@ -542,6 +556,10 @@ impl SchemaCache {
     /// Encodes a row with the schema whose id the statement names, or else with the schema generated from the columns.
     async fn encoded(&mut self, part: SubjectFormat<'_>, row: &[Value]) -> Result<EncodeResult, ServerError> {
         if let Some(id) = part.format.schema_id {
+            if self.writable[part.side as usize] != Some(id) {
+                Box::pin(self.check_writable(part, Some(id))).await?;
+                self.writable[part.side as usize] = Some(id);
+            }
             return Ok(part.encode(id, self.by_id(id, part.format).await??, row));
         }
         // After registration the schema is cached, so the loop runs at most twice.
@@ -567,6 +585,7 @@ impl SchemaCache {
             .registry
             .call(async move |all| all.register(&subject, schema).await);
         let version = registered.await.map_err(|refusal| registry_error(&refusal))?;
+        self.check_writable(part, Some(version.id)).await?;
         let schema = match part.format.kind {
             FormatKind::Avro => Some(Codec::parse(
                 SchemaType::Avro,
@@ -601,6 +620,17 @@ impl SchemaCache {
                 all.register(&subject, candidate).await.map(drop)
             });
             validated.await.map_err(|refusal| registry_error(&refusal))?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a new query whose results would skip a rule, which would fail at its first row.
+    ///
+    /// # Errors
+    /// Names the rule.
+    pub(crate) async fn validate_sink(&self, sink: &Sink) -> Result<(), ServerError> {
+        for part in TopicFormats::of_sink(sink).with_schemas() {
+            self.check_writable(part, part.format.schema_id).await?;
         }
         Ok(())
     }

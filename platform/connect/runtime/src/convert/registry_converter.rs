@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::rules::{self, RuleSet};
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
 use klamm_support::sync::lock;
+use serde::Deserialize;
 
 use super::apicurio_api::{self, SchemaId};
 use super::registry::{PostRequest, Registry};
@@ -188,7 +190,8 @@ impl RegistryConverter {
     ///
     /// # Errors
     /// [`ConnectError::Record`] if the schema language cannot represent it, or the registry refuses its schema;
-    /// [`ConnectError::Unavailable`] if the registry does not respond.
+    /// [`ConnectError::Refused`] if the schema has a rule for writing; [`ConnectError::Unavailable`] if the registry does
+    /// not respond.
     pub(crate) async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
         let Some(written) = self.writer(topic, data).await? else {
             return Ok(None);
@@ -346,11 +349,14 @@ impl RegistryConverter {
             Api::Confluent { suffix, registers } => {
                 let body = serde_json::json!({ "schema": text, "schemaType": language }).to_string();
                 let versions = if *registers { "/versions" } else { "" };
-                let path = format!("/subjects/{}{versions}", escaped(&format!("{topic}-{suffix}")));
+                let subject = format!("{topic}-{suffix}");
+                let path = format!("/subjects/{}{versions}", escaped(&subject));
                 let response = registry
                     .request(&path, Some(PostRequest::new(KIND, body)))
                     .await?;
-                response["id"].as_i64().ok_or_else(no_id)?
+                let id = response["id"].as_i64().ok_or_else(no_id)?;
+                check_rules(registry, &subject, id, response).await?;
+                id
             }
             Api::Apicurio(api) => api.id_of(registry, topic, &text).await?,
         };
@@ -360,6 +366,30 @@ impl RegistryConverter {
             Arc::new(WriterSchema { id, codec }),
         )))
     }
+}
+
+/// Refuses a schema that has a rule for writing. The registry adds the rules of the previous version and of the subject's
+/// configuration, so they are in its `response` to the registration.
+async fn check_rules(
+    registry: &mut Registry,
+    subject: &str,
+    id: i64,
+    mut response: serde_json::Value,
+) -> Result<(), ConnectError> {
+    // Some registries respond with the id alone.
+    if response["schema"].is_null() {
+        match registry.request(&format!("/schemas/ids/{id}"), None).await {
+            Ok(schema) => response = schema,
+            // A login that may only register learns of no rule with Confluent's serializers either.
+            Err(ConnectError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let own = Option::<RuleSet>::deserialize(&response["ruleSet"]);
+    let own = own
+        .map_err(|error| ConnectError::Refused(format!("the rules of {subject} are unreadable: {error}")))?;
+    // This is no fault of one record: `errors.tolerance=all` would drop them all.
+    rules::check_writable(subject, own.as_ref(), [None, None]).map_err(ConnectError::Refused)
 }
 
 fn no_id() -> ConnectError {
