@@ -9,7 +9,7 @@ services:
     image: klamm:0.6.0
     hostname: broker
     ports:
-      - "9092:9092"
+      - "127.0.0.1:9092:9092"
       - "127.0.0.1:9644:9644"
     environment:
       KAFKA_NODE_ID: 1

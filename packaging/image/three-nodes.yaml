@@ -5,6 +5,7 @@
 #
 # From this machine they are localhost:9092,localhost:9192,localhost:9292, from other services of the file
 # node-1:19092,node-2:19092,node-3:19092. On three machines, each runs one of the services, and the names are theirs.
+# No port asks for a login, so each is published only to this machine.
 # Each serves the same registry (8081, 8181, 8281) and console (9644, 9645, 9646), also while another one is down.
 x-settings: &settings
   KAFKA_PROCESS_ROLES: broker,controller
@@ -24,7 +25,7 @@ services:
   node-1:
     <<: *node
     hostname: node-1
-    ports: ["9092:9092", "8081:8081", "127.0.0.1:9644:9644"]
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:8081:8081", "127.0.0.1:9644:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 1
@@ -33,7 +34,7 @@ services:
   node-2:
     <<: *node
     hostname: node-2
-    ports: ["9192:9092", "8181:8081", "127.0.0.1:9645:9644"]
+    ports: ["127.0.0.1:9192:9092", "127.0.0.1:8181:8081", "127.0.0.1:9645:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 2
@@ -42,7 +43,7 @@ services:
   node-3:
     <<: *node
     hostname: node-3
-    ports: ["9292:9092", "8281:8081", "127.0.0.1:9646:9644"]
+    ports: ["127.0.0.1:9292:9092", "127.0.0.1:8281:8081", "127.0.0.1:9646:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 3

@@ -22,6 +22,12 @@ def variables(text):
     return dict(re.findall(r'^ +(KAFKA_\w+): "?(.+?)"?$', text, re.MULTILINE))
 
 
+@pytest.mark.parametrize("name", ["compose.yaml", "three-nodes.yaml"])
+def test_a_compose_file_publishes_its_ports_only_on_loopback(name):
+    addresses = re.findall(r'"([\d.]+:)?\d+:\d+"', FILE.with_name(name).read_text())
+    assert set(addresses) == {"127.0.0.1:"}
+
+
 def test_the_compose_file_makes_a_cluster(tmp_path):
     shared, services = FILE.read_text().split("\nservices:\n")
     nodes = re.split(r"^  node-\d:$", services, flags=re.MULTILINE)[1:]
