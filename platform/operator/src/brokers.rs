@@ -19,16 +19,17 @@ use serde_json::{Value, json};
 
 use crate::addresses::written;
 use crate::declared::{Listener, Login, Pool};
+use crate::http_certificate::HttpCertificate;
 use crate::http_ports::{self, ADMIN, ADMIN_LISTENERS, KEYSTORE, PROXY};
 use crate::layout::{BROKERS_PORT, CONTROLLER_PORT, ClusterLayout, NODE_USER, Node, OPERATOR_USER, VOTERS};
 use crate::object::{CLUSTER, Kind, Object, checksum, labels, parse};
 use crate::plan::{ObservedState, Plan, Step};
-use crate::pods::{self, PodGroup};
+use crate::pods::{self, CERTIFICATES, PodGroup};
 use crate::templates::{Resource, Template, service_port};
 use crate::volumes::{self, DATA};
 use crate::{
-    accepted, certificates, connect, connector_secrets, disks, login, oauth, policies, racks, sign_on,
-    storage,
+    accepted, certificates, connect, connector_secrets, disks, http_certificate, login, oauth, policies,
+    racks, sign_on, storage,
 };
 
 impl ClusterLayout<'_> {
@@ -48,9 +49,10 @@ impl ClusterLayout<'_> {
             let admin = ADMIN.listener(self.kafka);
             if admin.tls {
                 metrics_endpoint["scheme"] = json!("https");
-                metrics_endpoint["tlsConfig"] = self.monitor_tls();
+                metrics_endpoint["tlsConfig"] = self.monitor_tls(observed);
             }
-            if admin.tls || (http_ports::has_users(self.kafka) && ADMIN.takes_login(self.kafka, &admin)) {
+            if admin.tls || (http_ports::may_need_login(self.kafka) && ADMIN.takes_login(self.kafka, &admin))
+            {
                 let name = login::metrics_secret_name(self);
                 let key = |key| json!({ "name": name, "key": key });
                 metrics_endpoint["basicAuth"] =
@@ -79,16 +81,20 @@ impl ClusterLayout<'_> {
     }
 
     /// How Prometheus checks the certificate of the admin port. It connects to the addresses of pods, which no
-    /// certificate names. The authority of a user's own certificate is not known here.
-    fn monitor_tls(&self) -> Value {
+    /// certificate names.
+    fn monitor_tls(&self, observed: &ObservedState) -> Value {
         let id = &self.kafka.id;
-        match http_ports::use_broker_certificate(self.kafka) {
-            true => json!({
-                "ca": { "secret": { "name": format!("{}-cluster-ca-cert", id.name), "key": "ca.crt" } },
-                "serverName": format!("{}-kafka-brokers.{}.svc", self.name(), id.namespace),
-            }),
-            false => json!({ "insecureSkipVerify": true }),
-        }
+        let (secret, host) = match http_certificate::read(observed, self.kafka) {
+            Ok(None) => (
+                format!("{}-cluster-ca-cert", id.name),
+                format!("{}-kafka-brokers.{}.svc", self.name(), id.namespace),
+            ),
+            Ok(Some(HttpCertificate { host: Some(host), .. })) => (login::metrics_secret_name(self), host),
+            // Prometheus cannot pin a certificate without checking a name. Its login only reads metrics, and
+            // refusing would silence the cluster's alerts.
+            _ => return json!({ "insecureSkipVerify": true }),
+        };
+        json!({ "ca": { "secret": { "name": secret, "key": "ca.crt" } }, "serverName": host })
     }
 
     /// Builds the StatefulSet of each pool.
@@ -210,6 +216,12 @@ impl ClusterLayout<'_> {
         set("ssl.allow.dn.changes", "true".to_owned());
         if self.has_metrics_port() {
             set(ADMIN_LISTENERS, http_ports::with_metrics_port(self.kafka));
+        }
+        // Written out, so that the operator knows the scheme whatever the brokers' defaults are.
+        for service in http_ports::STANDARD.into_iter().chain(self.optional_services()) {
+            if let Some(listener) = service.default_with_tls(self.kafka) {
+                set(service.setting, listener.to_string());
+            }
         }
         set("log.dirs", DATA.to_owned());
         let voters: Vec<&Node> = self.nodes.iter().filter(|node| node.votes).collect();
@@ -517,6 +529,3 @@ impl ClusterLayout<'_> {
         }
     }
 }
-
-/// Where certificates lie in a pod.
-const CERTIFICATES: &str = "/etc/klamm/certificates";

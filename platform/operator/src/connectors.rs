@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use crate::connect::USES_CONNECTORS;
 use crate::connector_secrets::ConnectorSecrets;
-use crate::object::{Kind, Object, ObjectId, PAUSED, as_texts};
+use crate::grants::{self, GRANT};
+use crate::object::{FINALIZER, Kind, Object, ObjectId, PAUSED, as_texts};
 use crate::plan::{Change, Context, ObservedConnector, ObservedState, Plan};
 use crate::secret_references::SecretReferences;
 use crate::status::{Readiness, timestamp};
@@ -110,6 +111,24 @@ pub(crate) fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState)
             }
             continue;
         }
+        // Before anything by which the connector's author could keep it running.
+        if let Some(refusal) = rights_refusal(observed, connector) {
+            let runs = existing
+                .flatten()
+                .is_some_and(|existing| existing.status["connector"]["state"] != "STOPPED");
+            // Without the finalizer, the connector of that name is not this object's.
+            if runs && connector.finalizers().contains(&FINALIZER) {
+                plan.change(
+                    &connector.id,
+                    Change::Steer {
+                        name: name.clone(),
+                        verb: "stop",
+                    },
+                );
+            }
+            plan.tell(observed, connector, Readiness::No(refusal), &[], Value::Null);
+            continue;
+        }
         if connector.is_marked(PAUSED) {
             plan.tell(observed, connector, Readiness::Paused, &[], Value::Null);
             continue;
@@ -139,6 +158,21 @@ pub(crate) fn plan(plan: &mut Plan, context: &Context, observed: &ObservedState)
     if let Ok(secrets) = secrets {
         secrets.plan(plan);
     }
+}
+
+/// Why a connector may not run in the brokers. It would have the rights of the operator's login, which no ACL limits. So
+/// the `Kafka` has to name it, whose editors have those rights anyway.
+fn rights_refusal(observed: &ObservedState, connector: &Object) -> Option<String> {
+    let kafka = home(observed).ok().filter(|home| home.id.kind == Kind::Kafka)?;
+    let has_acls = !kafka.json["spec"]["kafka"]["authorization"].is_null();
+    let name = &connector.id.name;
+    (has_acls && !grants::is_granted(kafka, name)).then(|| {
+        format!(
+            "in the brokers it would have all rights, whatever the ACLs say. Run it in a KafkaConnect that logs in as \
+             a KafkaUser, or add {name} to the annotation {GRANT} of {}",
+            kafka.id
+        )
+    })
 }
 
 impl DeclaredConnector {

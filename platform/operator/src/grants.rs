@@ -1,5 +1,7 @@
 //! Which Secrets a `KafkaConnector` may read: those that name it in the annotation [`GRANT`].
 //!
+//! The same annotation of a `Kafka` with ACLs names the connectors that may run in its brokers.
+//!
 //! A connector that has got a Secret before grants were needed *inherits* that one, until it is granted or the
 //! `KafkaConnector` is deleted. These are listed once, on the Secret with the copies, where a connector's author cannot add any.
 
@@ -11,7 +13,7 @@ use crate::object::{Kind, Object, ObjectId};
 use crate::plan::ObservedState;
 
 /// The annotation of a Secret with the names of the connectors that may read it, separated by commas, or `*` for all.
-const GRANT: &str = "klamm/connectors";
+pub(crate) const GRANT: &str = "klamm/connectors";
 
 /// The annotation with the [`InheritedGrants`], in JSON.
 pub(crate) const INHERITED: &str = "klamm/inherited-grants";
@@ -20,9 +22,9 @@ pub(crate) const INHERITED: &str = "klamm/inherited-grants";
 #[derive(Default)]
 pub(crate) struct InheritedGrants(BTreeMap<String, BTreeSet<String>>);
 
-/// Whether a Secret's annotation names a connector.
-pub(crate) fn is_granted(secret: &Object, connector: &str) -> bool {
-    let mut names = secret.annotation(GRANT).unwrap_or_default().split(',');
+/// Whether the annotation of a Secret or a `Kafka` names a connector.
+pub(crate) fn is_granted(object: &Object, connector: &str) -> bool {
+    let mut names = object.annotation(GRANT).unwrap_or_default().split(',');
     names.any(|name| name.trim() == connector || name.trim() == "*")
 }
 

@@ -21,7 +21,8 @@ const OPEN_PORTS: &str = "klamm/open-ports";
 pub(crate) struct HttpService {
     /// The name of its port in pods and Services.
     pub name: &'static str,
-    setting: &'static str,
+    /// The setting with its listeners.
+    pub setting: &'static str,
     default_port: u16,
 }
 
@@ -86,7 +87,27 @@ impl HttpService {
         open_ports(kafka).any(|name| name == self.name)
     }
 
+    /// Its listener if it has no setting, and all Kafka listeners have TLS: passwords then need TLS here too. The admin
+    /// port keeps plain HTTP, for the monitors that users have set up.
+    pub(crate) fn default_with_tls(self, kafka: &Object) -> Option<Listener> {
+        let brokers = &kafka.json["spec"]["kafka"];
+        let listeners = brokers["listeners"]
+            .as_array()
+            .filter(|listeners| !listeners.is_empty())?;
+        let has_tls = self.name != ADMIN.name
+            && brokers["config"][self.setting].is_null()
+            && listeners.iter().all(|listener| listener["tls"] == true);
+        has_tls.then(|| Listener {
+            tls: true,
+            host: String::new(),
+            port: self.default_port,
+        })
+    }
+
     fn declared(self, kafka: &Object) -> Result<Vec<Listener>, String> {
+        if let Some(listener) = self.default_with_tls(kafka) {
+            return Ok(vec![listener]);
+        }
         parse_listeners(&setting(kafka, self.setting).unwrap_or_default())
             .map_err(|problem| format!("kafka.config: {}: {problem}", self.setting))
     }
@@ -122,9 +143,16 @@ pub(crate) fn check(kafka: &Object) -> Result<(), String> {
 }
 
 /// Whether the admin port of a cluster may ask every client for a login. The users can also come from a variable.
-pub(crate) fn has_users(kafka: &Object) -> bool {
-    let variables = kafka.json["spec"]["kafka"]["template"]["kafkaContainer"]["env"].as_array();
+pub(crate) fn may_need_login(kafka: &Object) -> bool {
+    let brokers = &kafka.json["spec"]["kafka"];
+    let mut listeners = brokers["listeners"].as_array().into_iter().flatten();
+    let is_open = |listener: &Value| listener["tls"] != true && listener["authentication"].is_null();
+    if !brokers["authorization"].is_null() || !listeners.any(is_open) {
+        return true;
+    }
+    let variables = brokers["template"]["kafkaContainer"]["env"].as_array();
     [
+        "klamm.console.oidc.issuer",
         "klamm.http.users",
         "klamm.admin.users",
         "klamm.metrics.users",
@@ -149,7 +177,10 @@ pub(crate) fn use_broker_certificate(kafka: &Object) -> bool {
     };
     let settings = kafka.json["spec"]["kafka"]["config"].as_object();
     let mut names = settings.into_iter().flatten().map(|(name, _)| name);
-    setting(kafka, KEYSTORE).is_none() && names.any(|name| name.ends_with(".listeners") && has_tls(name))
+    let mut services = STANDARD.into_iter().chain(OPTIONAL);
+    setting(kafka, KEYSTORE).is_none()
+        && (names.any(|name| name.ends_with(".listeners") && has_tls(name))
+            || services.any(|service| service.default_with_tls(kafka).is_some()))
 }
 
 /// The value of [`ADMIN_LISTENERS`] with the [`METRICS_PORT`]. That port also serves the console, so it has the scheme
@@ -174,7 +205,7 @@ fn open_ports(kafka: &Object) -> impl Iterator<Item = &str> {
 }
 
 /// A setting that is a text or a list of texts; `None` if it is empty.
-fn setting(kafka: &Object, name: &str) -> Option<String> {
+pub(crate) fn setting(kafka: &Object, name: &str) -> Option<String> {
     let text = match &kafka.json["spec"]["kafka"]["config"][name] {
         Value::Array(list) => Vec::from_iter(list.iter().filter_map(Value::as_str)).join(","),
         value => value.as_str()?.to_owned(),

@@ -30,6 +30,7 @@ mod grants;
 mod handover;
 mod health;
 mod hikube;
+mod http_certificate;
 mod http_ports;
 mod layout;
 mod login;

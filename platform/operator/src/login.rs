@@ -1,6 +1,7 @@
 //! The Secret `NAME-klamm-login`, which brokers read when they start. It has the operator's own login for Connect and
 //! the admin port, the password of the login that only reads metrics, and the values that settings take from other
-//! Secrets. Prometheus gets the Secret `NAME-kafka-metrics`, which has only the login for metrics.
+//! Secrets. Prometheus gets the Secret `NAME-kafka-metrics`, which has only the login for metrics, and the
+//! user's own certificate of the admin port.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::secret_references::{
     SecretFiles, SecretReferences, add_provider, add_variables_provider, fingerprint,
 };
 use crate::secrets::{SecretGenerator, secret};
-use crate::{pods, upgrade};
+use crate::{http_certificate, pods, upgrade};
 
 /// Where the Secret lies in a pod.
 const FOLDER: &str = "/etc/klamm/login";
@@ -91,10 +92,13 @@ pub(crate) fn plan(
         let password = existing.and_then(|existing| existing.secret(name));
         files.insert(name.to_owned(), password.unwrap_or_else(|| generator.password()));
     }
-    let for_metrics = [
+    let mut for_metrics = vec![
         ("username", METRICS_USER.to_owned()),
         (PASSWORD, files[METRICS_PASSWORD].clone()),
     ];
+    if let Ok(Some(certificate)) = http_certificate::read(observed, kafka) {
+        for_metrics.push(("ca.crt", certificate.chain));
+    }
     let Some(made) = secret(layout.metadata(&secret_id(kafka).name), files) else {
         return false;
     };

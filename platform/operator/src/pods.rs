@@ -19,6 +19,9 @@ use crate::object::{Labels, parse};
 use crate::plan::Context;
 use crate::templates::Template;
 
+/// Where certificates lie in a broker's pod.
+pub(crate) const CERTIFICATES: &str = "/etc/klamm/certificates";
+
 /// The user and group of the image.
 const USER_ID: i64 = 1000;
 

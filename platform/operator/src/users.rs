@@ -1,6 +1,7 @@
 //! `KafkaUser`: logins, access rules and quotas of a user, and a Secret with the user's credentials.
 //!
-//! A rule, a quota or a password that the object has never declared is left alone.
+//! A rule, a quota or a password that the object has never declared is left alone. But the rights of a user end with
+//! the object, whoever has granted them: the next user of that name would inherit them.
 
 use std::collections::BTreeMap;
 
@@ -195,11 +196,19 @@ fn move_out(plan: &mut Plan, observed: &ObservedState, user: &Object, cluster: O
     waiting
 }
 
-/// Removes the password, access rules and quotas that a deleted user has declared. Returns whether nothing was left to
-/// remove.
+/// Removes the password, access rules and quotas that a deleted user has declared, and all other ACLs that allow the user
+/// something. Returns whether nothing was left to remove.
 fn forget(plan: &mut Plan, reported: &ReportedState, user: &Object) -> bool {
     let before = plan.steps.len();
-    let owned = owned(reported, user);
+    let mut owned = owned(reported, user);
+    let [with_password, with_certificate] = user_names(user);
+    let name = match user.text("/spec/authentication/type") {
+        Some("tls" | "tls-external") => with_certificate,
+        _ => with_password,
+    };
+    // An ACL that denies stays, since it may be all that locks out a certificate or a token which is still valid.
+    let allowing = acls_of(reported, &name).filter(|acl| acl.permission == Permission::Allow);
+    owned.extend(allowing.map(acl_name));
     if owned.contains(PASSWORD) {
         plan.change(&user.id, Change::DeletePassword(user.id.name.clone()));
     }

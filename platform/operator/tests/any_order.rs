@@ -34,7 +34,7 @@ fn seeds() -> u64 {
 fn kafka(pods: i32, settings: Value) -> Value {
     json!({
         "apiVersion": "kafka.strimzi.io/v1beta2",
-        "metadata": { "name": "mine" },
+        "metadata": { "name": "mine", "annotations": { "klamm/connectors": "*" } },
         "spec": {
             "kafka": {
                 "replicas": pods,

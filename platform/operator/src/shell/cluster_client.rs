@@ -27,7 +27,7 @@ use crate::plan::{
     Change, Context, ObservedConnector, ObservedState, ObservedTopic, ReportedState, SyncState,
 };
 use crate::secrets::SecretGenerator;
-use crate::{connect, connectors, health, http_ports, login, topics};
+use crate::{connect, connectors, health, http_certificate, http_ports, login, topics};
 
 /// The number of SCRAM-SHA-512 on the wire.
 const SCRAM_SHA_512: i8 = 2;
@@ -108,7 +108,7 @@ impl ClusterClient {
             client_id: Str::from_static("klamm-operator"),
             request_timeout: Duration::from_secs(15),
             retry_timeout: Duration::from_secs(15),
-            dial: tls_dialer(observed, true)?,
+            dial: tls_dialer(observed, None)?,
             ..Options::default()
         };
         let cluster = Cluster::connect(options)
@@ -415,8 +415,10 @@ fn http_endpoint(
     listener: &Listener,
 ) -> Result<HttpEndpoint, String> {
     let dial: Arc<dyn Dial> = match listener.tls {
-        // The authority of a user's own certificate is not known here.
-        true => tls_dialer(observed, http_ports::use_broker_certificate(home))?,
+        true => tls_dialer(
+            observed,
+            http_certificate::read(observed, home)?.map(|certificate| certificate.own),
+        )?,
         false => Arc::new(Tcp),
     };
     let own = login::password(observed, home).filter(|_| home.id.kind == Kind::Kafka);
@@ -433,15 +435,16 @@ fn http_endpoint(
     })
 }
 
-/// TLS with the operator's own certificate. With `verifies`, the server needs one of the cluster's authority.
-fn tls_dialer(observed: &ObservedState, verifies: bool) -> Result<Arc<dyn Dial>, String> {
+/// TLS with the operator's own certificate. The server needs the `pinned` certificate, or else one of the cluster's
+/// authority.
+fn tls_dialer(observed: &ObservedState, pinned: Option<String>) -> Result<Arc<dyn Dial>, String> {
     let own = Authority::of(observed, "cluster").ok_or("it has no authority")?;
     let certificate = RandomGenerator.issue(&own.signing, OPERATOR_USER, &[], observed.now_ms, own.days)?;
     let mut settings = own.client_settings(certificate);
-    settings.insert(
-        "enable.ssl.certificate.verification".to_owned(),
-        verifies.to_string(),
-    );
+    if let Some(pinned) = pinned {
+        settings.insert("ssl.truststore.certificates".to_owned(), pinned);
+        settings.insert("ssl.endpoint.identification.algorithm".to_owned(), String::new());
+    }
     let dialer = SecureDialer::from_settings(&settings).map_err(|error| error.to_string())?;
     Ok(Arc::new(dialer))
 }

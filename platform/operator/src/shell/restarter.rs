@@ -2,6 +2,7 @@
 //! runs this beside its brokers. It has no login to them, and needs none for `/health/in-sync`.
 //!
 //! It also limits their `evictions`, and enlarges their disks, as the template for them in a StatefulSet cannot change.
+//! And it generates the password with which they log in to each other: `helm template` would generate another each time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +10,12 @@ use std::time::Duration;
 use klamm_support::clock::unix_ms;
 use serde_json::json;
 
+use super::generator::RandomGenerator;
 use super::kube_client::{KubeClient, built_in};
 use super::pod_client::AdminPorts;
 use crate::object::{Kind, Object, ObjectId, bytes_of};
 use crate::plan::{Context, ObservedState, Plan, Step};
+use crate::secrets::{SecretGenerator, encoded};
 use crate::{evictions, health, restarts};
 
 /// The pause between two checks of the StatefulSet.
@@ -20,6 +23,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 /// The annotation of a StatefulSet with the size that its disks are to have.
 const DISK_SIZE: &str = "klamm/disk-size";
+
+/// The annotation of a StatefulSet with the name of the Secret for the password between its brokers.
+const NODE_SECRET: &str = "klamm/node-secret";
 
 /// Works until the process ends. Without a `namespace`, it takes that of its pod or of the kubeconfig.
 ///
@@ -34,8 +40,14 @@ pub async fn keep_restarting(stateful_set: &str, namespace: Option<&str>) -> Res
         namespace.unwrap_or(client.default_namespace()),
         stateful_set,
     );
-    let resources =
-        [Kind::StatefulSet, Kind::Pod, Kind::Claim, Kind::Budget].map(|kind| (kind, built_in(kind)));
+    let resources = [
+        Kind::StatefulSet,
+        Kind::Pod,
+        Kind::Claim,
+        Kind::Budget,
+        Kind::Secret,
+    ]
+    .map(|kind| (kind, built_in(kind)));
     let kube_client = KubeClient::new(client, resources.into());
     let mut reported = None;
     loop {
@@ -87,6 +99,7 @@ async fn round(kube_client: &KubeClient, id: &ObjectId) -> Result<Option<String>
         });
     // A failure of one job holds up no other.
     let failures = [
+        generate_password(kube_client, &pool).await,
         execute(kube_client, plan).await,
         limit_evictions(kube_client, &context, &observed, &pool).await,
         enlarge(kube_client, &pool).await,
@@ -101,6 +114,29 @@ async fn execute(kube_client: &KubeClient, plan: Plan) -> Result<(), String> {
         kube_client.take(&owner_id, step, |_| true).await?;
     }
     Ok(())
+}
+
+/// Puts a password into the Secret that the annotation names, unless it has one. No broker starts before that.
+async fn generate_password(kube_client: &KubeClient, pool: &Object) -> Result<(), String> {
+    let Some(name) = pool.annotation(NODE_SECRET) else {
+        return Ok(());
+    };
+    let id = ObjectId::new(Kind::Secret, &pool.id.namespace, name);
+    let secret = kube_client
+        .get(&id)
+        .await?
+        .ok_or_else(|| format!("there is no {id}"))?;
+    if secret.secret("password").is_some() {
+        return Ok(());
+    }
+    // With the version, the patch cannot replace a password that a broker has read since.
+    let change = json!({
+        "metadata": { "resourceVersion": secret.version() },
+        "data": { "password": encoded(&RandomGenerator.password()) },
+    });
+    kube_client
+        .take(&pool.id, Step::Patch(id, change), |_| true)
+        .await
 }
 
 /// Tells the PodDisruptionBudget with the StatefulSet's name of the brokers that are not in sync.

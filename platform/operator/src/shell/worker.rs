@@ -277,6 +277,7 @@ async fn add_user_secrets(kube_client: &KubeClient, observed: &mut ObservedState
                 desired.extend(authorities::user_secrets(object));
                 desired.extend(crate::oauth::user_secrets(object));
                 desired.insert(storage::user_secret(object));
+                desired.extend(crate::http_certificate::source(observed, object).map(|(id, _)| id));
                 let references = SecretReferences::of_brokers(object);
                 desired.extend(
                     declared::free_settings(object).flat_map(|settings| references.secrets(settings)),

@@ -1,7 +1,11 @@
 //! What the operator makes of the health of pods, and of the HTTP ports at which it reads that.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD as BASE64;
 use klamm_operator::object::{Kind, ObjectId};
 use klamm_operator::plan::SyncState;
+use klamm_security::tls::authority::{Authority, Validity};
+use klamm_security::tls::store::read_certificates;
 use serde_json::{Value, json};
 
 use crate::fake_cluster::{FakeCluster, Fault};
@@ -370,6 +374,60 @@ fn probes_services_and_the_monitor_follow_the_http_ports() {
     change(&mut fake, &json!({ "kafka": { "config": own } }));
     assert!(broker_settings(&fake).contains("klamm.http.keystore.location=/mnt/own.pem\n"));
     assert_eq!(scrape(&fake)["tlsConfig"]["insecureSkipVerify"], true);
+}
+
+#[test]
+fn the_monitor_trusts_the_certificate_that_the_user_mounts_from_a_secret() {
+    let validity = Validity { now_ms: 0, days: 1 };
+    let authority = Authority::new("shop", validity).unwrap();
+    let issued = authority
+        .issue("http", &["*.example.com".to_owned()], validity)
+        .unwrap();
+    let store = format!("{}{}", issued.key.reveal(), issued.certificate);
+    let mut fake = running(0, &json!({}));
+    let data = json!({ "tls-combined.pem": BASE64.encode(&store) });
+    fake.apply(
+        Kind::Secret,
+        json!({ "metadata": { "name": "shop-tls" }, "data": data }),
+    );
+    let config = json!({ "klamm.admin.listeners": "https://:9644", "klamm.http.keystore.location": "/mnt/tls/tls-combined.pem" });
+    let template = json!({
+        "pod": { "volumes": [{ "name": "own", "secret": { "secretName": "shop-tls" } }] },
+        "kafkaContainer": { "volumeMounts": [{ "name": "own", "mountPath": "/mnt/tls" }] },
+    });
+    change(
+        &mut fake,
+        &json!({ "kafka": { "config": config, "template": template } }),
+    );
+    let tls = &get(&fake, Kind::PodMonitor, "mine-kafka").json["spec"]["podMetricsEndpoints"][0]["tlsConfig"];
+    let secret = json!({ "name": "mine-kafka-metrics", "key": "ca.crt" });
+    assert_eq!(
+        *tls,
+        json!({ "ca": { "secret": secret }, "serverName": "klamm.example.com" })
+    );
+    let trusted = text(&fake, "mine-kafka-metrics", "ca.crt");
+    let certificates = |pem: &str| read_certificates(pem.as_bytes(), None).unwrap();
+    assert_eq!(certificates(&trusted), certificates(&issued.certificate));
+    assert!(!trusted.contains("PRIVATE"), "{trusted}");
+}
+
+#[test]
+fn the_http_ports_without_a_setting_have_tls_if_all_listeners_have() {
+    let mut fake = configured(&json!({ "klamm.sql.listeners": "http://:8088", "klamm.proxy.listeners": "" }));
+    assert!(!broker_settings(&fake).contains("https"));
+    let listeners = json!([{ "name": "tls", "port": 9093, "type": "internal", "tls": true, "authentication": { "type": "scram-sha-512" } }]);
+    change(&mut fake, &json!({ "kafka": { "listeners": listeners } }));
+    for line in [
+        "klamm.registry.listeners=https://:8081\n",
+        "klamm.connect.listeners=https://:8083\n",
+        "klamm.table.listeners=https://:8181\n",
+        "klamm.sql.listeners=http://:8088\n",
+        "klamm.proxy.listeners=\n",
+        "klamm.http.keystore.location=/etc/klamm/certificates/mine-kafka-1.pem\n",
+    ] {
+        assert!(broker_settings(&fake).contains(line), "{line}");
+    }
+    assert_eq!(container(&fake)["readinessProbe"]["httpGet"]["scheme"], "HTTP");
 }
 
 #[test]

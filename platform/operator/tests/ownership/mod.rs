@@ -1,6 +1,7 @@
 //! The operator changes only what an object declares or has declared.
 
 use klamm_operator::object::{Kind, ObjectId};
+use klamm_security::acl::Permission;
 use serde_json::{Value, json};
 
 use crate::fake_cluster::FakeCluster;
@@ -133,7 +134,7 @@ fn acls(fake: &FakeCluster) -> Vec<String> {
 }
 
 #[test]
-fn a_user_keeps_the_acls_quotas_and_password_that_its_object_has_never_declared() {
+fn a_user_keeps_what_its_object_has_never_declared_but_loses_all_rights_with_the_object() {
     let mut fake = running(0, &json!({}));
     declare(&mut fake, Kind::User, "alice", rules(&["Read"]));
     let inside = &mut fake.clusters.get_mut("mine").unwrap().inside;
@@ -152,9 +153,18 @@ fn a_user_keeps_the_acls_quotas_and_password_that_its_object_has_never_declared(
     declare(&mut fake, Kind::User, "alice", rules(&["Write"]));
     assert_eq!(status_message(&fake, Kind::User, "alice"), "");
     assert_eq!(acls(&fake), ["WRITE a", "READ b"]);
+    let inside = &mut fake.clusters.get_mut("mine").unwrap().inside;
+    let [mut denied, mut of_certificate] = [0; 2].map(|_| inside.acls[1].clone());
+    denied.name = "denied".into();
+    denied.permission = Permission::Deny;
+    of_certificate.name = "other".into();
+    of_certificate.principal = "User:CN=alice".into();
+    inside.acls.extend([denied, of_certificate]);
     fake.delete(&ObjectId::new(Kind::User, "default", "alice"));
     settle(&mut fake);
-    assert_eq!(acls(&fake), ["READ b"]);
+    let mut left = acls(&fake);
+    left.sort();
+    assert_eq!(left, ["READ denied", "READ other"]);
     let inside = &fake.clusters["mine"].inside;
     assert_eq!(inside.quotas["alice"], quotas.into());
     assert!(inside.passwords.contains_key("alice"));

@@ -281,3 +281,36 @@ fn a_connector_of_the_last_release_keeps_its_secrets_and_gets_no_others() {
     }
     assert!(!has_copy(&fake, "hunter3"));
 }
+
+#[test]
+fn a_connector_runs_in_brokers_with_acls_only_while_the_kafka_names_it() {
+    let allow = |fake: &mut FakeCluster, names: &str| {
+        let metadata = json!({ "name": "mine", "annotations": { "klamm/connectors": names } });
+        fake.apply(Kind::Kafka, json!({ "metadata": metadata }));
+        settle(fake);
+    };
+    let state = |fake: &FakeCluster| fake.connectors["sink"].status["connector"]["state"].clone();
+    let mut fake = running(0, &json!({}));
+    allow(&mut fake, "other");
+    declare_connector(&mut fake, "first");
+    let message = status_message(&fake, Kind::Connector, "sink");
+    assert!(
+        message.contains("add sink to the annotation klamm/connectors"),
+        "{message}"
+    );
+    assert!(fake.connectors.is_empty());
+
+    allow(&mut fake, "other, sink");
+    assert_eq!(state(&fake), "RUNNING");
+    allow(&mut fake, "other");
+    declare_connector(&mut fake, "second");
+    assert_eq!(state(&fake), "STOPPED");
+    assert_eq!(fake.connectors["sink"].config["url"], "first");
+    allow(&mut fake, "sink");
+    assert_eq!(state(&fake), "RUNNING");
+
+    allow(&mut fake, "");
+    fake.apply(Kind::Connect, connect(Value::Null));
+    settle(&mut fake);
+    assert_eq!(status_message(&fake, Kind::Connector, "sink"), "");
+}
