@@ -149,6 +149,15 @@ impl SecureDialer {
         SecureDialer::new(settings, Some(stores), None)
     }
 
+    /// Replaces the password of a login by PLAIN or SCRAM. A setting would lose the blanks at its edges.
+    #[must_use]
+    pub fn with_password(mut self, password: Secret) -> SecureDialer {
+        if let Some(SaslLogin::Password(login)) = &mut self.login {
+            login.password = password;
+        }
+        self
+    }
+
     fn new(
         settings: &BTreeMap<String, String>,
         fixed: Option<KeyStores>,

@@ -42,6 +42,7 @@ pub use self::dir_details::{DIR_DETAILS, DirDetails};
 pub use self::group_description::{GroupDescription, GroupMember};
 pub use self::groups::{CommittedOffset, GroupListing};
 pub use self::offsets::{ListedOffset, OffsetTarget, TimeSpec};
+pub use self::security::NewPassword;
 pub use self::share_position::SharePosition;
 pub use self::share_queues::{QueueLimit, QueueResource, QueueStatus};
 pub use self::topics::NewTopic;

@@ -1,6 +1,5 @@
 //! SCRAM users and access rules.
 
-use klamm_protocol::Str;
 use klamm_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResult, ScramCredentialDeletion,
     ScramCredentialUpsertion,
@@ -9,8 +8,9 @@ use klamm_protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use klamm_protocol::messages::describe_acls::DescribeAclsRequest;
 use klamm_protocol::messages::describe_user_scram_credentials::{
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResult,
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResult, UserName,
 };
+use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Secret;
 use klamm_security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use klamm_security::sasl::{ITERATIONS, ScramHash};
@@ -20,6 +20,35 @@ use crate::Error;
 
 /// The filter value that matches anything.
 const ANY: i8 = 1;
+
+/// A user's password for one SCRAM mechanism.
+#[derive(Clone, Debug)]
+pub struct NewPassword {
+    /// The mechanism.
+    pub hash: ScramHash,
+    /// How often the password is hashed.
+    pub iterations: u32,
+    /// The password.
+    pub password: Secret,
+}
+
+impl NewPassword {
+    fn upsertion(&self, user: &Str) -> ScramCredentialUpsertion {
+        let mut salt = vec![0; 16];
+        // Without random numbers, TLS and logins do not work either.
+        aws_lc_rs::rand::fill(&mut salt).expect("the operating system gives random numbers");
+        ScramCredentialUpsertion {
+            name: user.clone(),
+            mechanism: self.hash as i8,
+            iterations: self.iterations.cast_signed(),
+            salted_password: self
+                .hash
+                .salt(self.password.reveal(), &salt, self.iterations)
+                .into(),
+            salt: salt.into(),
+        }
+    }
+}
 
 impl Admin {
     /// All SCRAM users, with their mechanisms.
@@ -37,59 +66,94 @@ impl Admin {
         Ok(response.results)
     }
 
-    /// Sets a user's password for SCRAM-SHA-256 or -512. Only the salted hash is sent.
+    /// The mechanisms for which a user has a password; none if there is no such user.
     ///
     /// # Errors
     /// If the cluster refuses the request.
-    pub async fn set_password(&self, user: &Str, hash: ScramHash, password: &Secret) -> Result<(), Error> {
-        self.set_password_with(user, hash, password, ITERATIONS).await
+    pub async fn scram_hashes(&self, user: &Str) -> Result<Vec<ScramHash>, Error> {
+        let request = DescribeUserScramCredentialsRequest {
+            users: Some(vec![UserName { name: user.clone() }]),
+        };
+        let response = self.cluster.call_any(&request).await?;
+        let what = || format!("user {user}");
+        Error::check(what, response.error_code, response.error_message.as_ref())?;
+        let mut hashes = Vec::new();
+        for result in &response.results {
+            if result.error_code != ErrorCode::RESOURCE_NOT_FOUND {
+                Error::check(what, result.error_code, result.error_message.as_ref())?;
+            }
+            let infos = result.credential_infos.iter();
+            hashes.extend(infos.filter_map(|info| ScramHash::from_number(info.mechanism)));
+        }
+        Ok(hashes)
     }
 
-    /// Like [`Admin::set_password`], with a chosen number of iterations.
+    /// Sets a user's password for these mechanisms, as one [change](Admin::change_passwords).
     ///
     /// # Errors
     /// If the cluster refuses the request.
-    ///
-    /// # Panics
-    /// If `iterations` is 0.
-    pub async fn set_password_with(
+    pub async fn set_password(
         &self,
         user: &Str,
-        hash: ScramHash,
+        hashes: &[ScramHash],
         password: &Secret,
-        iterations: u32,
     ) -> Result<(), Error> {
-        let mut salt = vec![0; 16];
-        // Without random numbers, TLS and logins do not work either.
-        aws_lc_rs::rand::fill(&mut salt).expect("the operating system gives random numbers");
-        let upsertion = ScramCredentialUpsertion {
-            name: user.clone(),
-            mechanism: hash as i8,
-            iterations: iterations.cast_signed(),
-            salted_password: hash.salt(password.reveal(), &salt, iterations).into(),
-            salt: salt.into(),
+        let new = |hash: &ScramHash| NewPassword {
+            hash: *hash,
+            iterations: ITERATIONS,
+            password: password.clone(),
         };
-        let request = AlterUserScramCredentialsRequest {
-            upsertions: vec![upsertion],
-            ..AlterUserScramCredentialsRequest::default()
-        };
-        self.alter_user(request).await
+        self.change_passwords(user, &[], &Vec::from_iter(hashes.iter().map(new)))
+            .await
     }
 
-    /// Removes a user's password for one mechanism.
+    /// Removes all passwords of a user, as one [change](Admin::change_passwords). Returns whether there was one.
     ///
     /// # Errors
-    /// If the cluster refuses the request.
-    pub async fn delete_password(&self, user: &Str, hash: ScramHash) -> Result<(), Error> {
-        let deletion = ScramCredentialDeletion {
-            name: user.clone(),
-            mechanism: hash as i8,
+    /// If the cluster refuses a request.
+    pub async fn delete_user(&self, user: &Str) -> Result<bool, Error> {
+        let hashes = self.scram_hashes(user).await?;
+        if !hashes.is_empty() {
+            self.change_passwords(user, &hashes, &[]).await?;
+        }
+        Ok(!hashes.is_empty())
+    }
+
+    /// Removes and sets passwords of a user. Only salted hashes are sent.
+    ///
+    /// Klamm makes all changes or none. Apache Kafka refuses two changes of one user in a request, and then gets one
+    /// request for each.
+    ///
+    /// # Errors
+    /// If the cluster refuses a request.
+    ///
+    /// # Panics
+    /// If a password has 0 iterations.
+    pub async fn change_passwords(
+        &self,
+        user: &Str,
+        deleted: &[ScramHash],
+        new: &[NewPassword],
+    ) -> Result<(), Error> {
+        let request = |deleted: &[ScramHash], new: &[NewPassword]| AlterUserScramCredentialsRequest {
+            deletions: Vec::from_iter(deleted.iter().map(|hash| ScramCredentialDeletion {
+                name: user.clone(),
+                mechanism: *hash as i8,
+            })),
+            upsertions: new.iter().map(|one| one.upsertion(user)).collect(),
         };
-        let request = AlterUserScramCredentialsRequest {
-            deletions: vec![deletion],
-            ..AlterUserScramCredentialsRequest::default()
-        };
-        self.alter_user(request).await
+        let repeats_mechanism = new.iter().any(|one| deleted.contains(&one.hash));
+        match self.alter_user(request(deleted, new)).await {
+            Err(error) if error.code() == Some(ErrorCode::DUPLICATE_RESOURCE) && !repeats_mechanism => {}
+            result => return result,
+        }
+        for one in new.chunks(1) {
+            self.alter_user(request(&[], one)).await?;
+        }
+        for one in deleted.chunks(1) {
+            self.alter_user(request(one, &[])).await?;
+        }
+        Ok(())
     }
 
     async fn alter_user(&self, request: AlterUserScramCredentialsRequest) -> Result<(), Error> {

@@ -48,7 +48,7 @@ function section(title, problem, rows, columns, none, add) {
 
 function about({ resource, name, pattern }) {
   if (resource === "cluster") return t`the cluster`;
-  if (name === "*" && EVERY[resource]) return EVERY[resource];
+  if (name === "*" && pattern === "literal" && EVERY[resource]) return EVERY[resource];
   return [`${RESOURCES[resource] ?? resource.replaceAll("_", " ")} `, h("span.mono", name), pattern === "prefixed" && " …"];
 }
 
@@ -58,14 +58,14 @@ function password(user, again) {
     field(t`Password`, h("input", { type: "password", name: "password", required: true, autocomplete: "new-password" })),
   ], user ? t`Save` : t`Add`, async (form) => {
     const name = user ?? form.get("user");
-    await ask(named("/api/v1/users/", name), { method: "PUT", body: { password: form.get("password") } });
+    await ask(named("/api/v1/users/", name), { method: "PUT", body: { password: form.get("password"), only_new: !user } });
     say(t`Password of ${name} saved.`);
     again();
   });
 }
 
 function removeUser(user, again) {
-  dialog(t`Delete ${user}?`, h("p", t`The user can no longer authenticate. Existing connections stay open.`), t`Delete`, async () => {
+  dialog(t`Delete ${user}?`, h("p", t`The user can no longer authenticate, and loses its connections and delegation tokens.`), t`Delete`, async () => {
     await ask(named("/api/v1/users/", user), { method: "DELETE" });
     say(t`User ${user} deleted.`);
     again();

@@ -34,7 +34,7 @@ export default {
   "Add": "Ajouter",
   "Password of {0} saved.": "Mot de passe de {0} enregistré.",
   "Delete {0}?": "Supprimer {0} ?",
-  "The user can no longer authenticate. Existing connections stay open.": "L’utilisateur ne pourra plus se connecter. Les connexions ouvertes le restent.",
+  "The user can no longer authenticate, and loses its connections and delegation tokens.": "L’utilisateur ne pourra plus se connecter, et perd ses connexions et ses jetons de délégation.",
   "User {0} deleted.": "Utilisateur {0} supprimé.",
   "a username, or * for all users": "le nom d’un utilisateur, * pour tous",
   "deny (overrides any allow)": "refuser (l’emporte sur toute autorisation)",

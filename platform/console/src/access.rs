@@ -371,6 +371,7 @@ impl Access {
             let secured = SecureDialer::from_settings(&settings.into());
             let secured =
                 secured.map_err(|_| ApiError::bad_request("a username and a password are required"))?;
+            let secured = secured.with_password(klamm_security::Secret::new(credentials.password.as_str()));
             let options = Options {
                 dial: Arc::new(secured.over(Arc::clone(&options.dial))),
                 ..options.clone()

@@ -104,6 +104,11 @@ pub trait BrokerAuth: Send + Sync {
         None
     }
 
+    /// Whether no user of an identity provider may have this name, since it is that of a super user with a password.
+    fn is_reserved_name(&self, _name: &str) -> bool {
+        false
+    }
+
     /// Whether a user who has no password was deleted, as opposed to being known by a token or a certificate.
     fn was_deleted(&self, _name: &str) -> bool {
         false
@@ -209,6 +214,15 @@ impl Account {
             (LoginKind::Unknown, None) if !self.brokers.was_deleted(name) => Ok(()),
             (_, None) => Err(format!("{user} was deleted")),
         }
+    }
+
+    /// The client options for one change that ends this login, such as a new password. The connections outlast the login.
+    ///
+    /// # Errors
+    /// The reason, if the login has ended already.
+    pub fn options_for_last_change(&self, client_id: &'static str) -> Result<Options, String> {
+        self.check_login()?;
+        Ok(self.brokers.options(self.identity.clone(), self.from, client_id))
     }
 
     /// Waits until the login has ended, and returns the reason. The login of a request also ends when its token does.

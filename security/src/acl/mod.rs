@@ -67,6 +67,11 @@ pub enum AclError {
         "Could not parse principal from `{0}` (no colon is present separating the principal type from the principal name)"
     )]
     Principal(Arc<str>),
+    /// The name has a `*` that is no wildcard.
+    #[error(
+        "* is a wildcard only as a whole name that is no prefix: write * for all names, or a prefix without *"
+    )]
+    Wildcard,
     /// The host is invalid.
     #[error(transparent)]
     Host(#[from] HostError),
@@ -89,6 +94,22 @@ impl Acl {
         }
         HostRule::parse(&self.host)?;
         Ok(())
+    }
+
+    /// Checks a rule that a person has typed. Brokers store it in any case, as Kafka does.
+    ///
+    /// # Errors
+    /// If a `*` looks like a wildcard and is none, so that a DENY would deny nothing. No topic has a `*` in its name.
+    pub fn check_wildcard(&self) -> Result<(), AclError> {
+        let is_misplaced = match &*self.name {
+            "*" => self.pattern == PatternType::Prefixed,
+            name => self.resource_type == ResourceType::Topic && name.contains('*'),
+        };
+        if is_misplaced {
+            Err(AclError::Wildcard)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! `klamm acl`: access rules.
 
 use clap::Subcommand;
+use klamm_client::Admin;
 use klamm_security::acl::{Acl as Rule, CLUSTER, Operation, PatternType, Permission, ResourceType};
 use serde_json::json;
 
@@ -122,16 +123,8 @@ pub(crate) async fn run(arguments: Acl) -> Result<(), Failure> {
     let format = arguments.output.format;
     match arguments.action {
         Action::List => show(&admin.acls().await?, format),
-        Action::Allow(acl) => {
-            let rules = acl.rules(Permission::Allow);
-            admin.create_acls(&rules).await?;
-            show(&rules, format)
-        }
-        Action::Deny(acl) => {
-            let rules = acl.rules(Permission::Deny);
-            admin.create_acls(&rules).await?;
-            show(&rules, format)
-        }
+        Action::Allow(acl) => create(&admin, &acl.rules(Permission::Allow), format).await,
+        Action::Deny(acl) => create(&admin, &acl.rules(Permission::Deny), format).await,
         Action::Delete { acl, deny } => {
             let rules = acl.rules(if deny { Permission::Deny } else { Permission::Allow });
             match admin.delete_acls(&rules).await? {
@@ -142,6 +135,15 @@ pub(crate) async fn run(arguments: Acl) -> Result<(), Failure> {
             }
         }
     }
+}
+
+async fn create(admin: &Admin, rules: &[Rule], format: Format) -> Result<(), Failure> {
+    for rule in rules {
+        rule.check_wildcard()
+            .map_err(|error| Failure::Message(error.to_string()))?;
+    }
+    admin.create_acls(rules).await?;
+    show(rules, format)
 }
 
 fn show(rules: &[Rule], format: Format) -> Result<(), Failure> {

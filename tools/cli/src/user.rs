@@ -1,5 +1,6 @@
 //! `klamm user`: users with SCRAM credentials.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 use clap::Subcommand;
@@ -32,7 +33,7 @@ enum Action {
         /// The user.
         name: String,
     },
-    /// Delete a user's SCRAM credentials.
+    /// Delete a user's SCRAM credentials and delegation tokens, and close its connections.
     Delete {
         /// The user.
         name: String,
@@ -47,37 +48,37 @@ const HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 /// If the cluster refuses the request.
 pub(crate) async fn run(arguments: User) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
+    // The list is read first, since a user who changes its own login may not get in again afterwards.
+    let mut users = BTreeMap::new();
+    for user in admin.scram_users().await? {
+        let infos = user.credential_infos.iter();
+        let hashes = infos.filter_map(|info| ScramHash::from_number(info.mechanism));
+        users.insert(user.user.to_string(), Vec::from_iter(hashes));
+    }
     match arguments.action {
         Action::List => {}
         Action::Set { name } => {
-            let password = password(&name)?;
-            let name = Str::from(name);
-            for hash in HASHES {
-                admin.set_password(&name, hash, &password).await?;
+            if name.trim() != name && !users.contains_key(&name) {
+                return Err(Failure::Message(
+                    "a name must not begin or end with a blank".to_owned(),
+                ));
             }
+            admin
+                .set_password(&name.as_str().into(), &HASHES, &password(&name)?)
+                .await?;
+            users.insert(name, HASHES.to_vec());
         }
         Action::Delete { name } => {
-            let name = Str::from(name);
-            let users = admin.scram_users().await?;
-            let of_user = users.iter().filter(|user| user.user == name);
-            let mechanisms = of_user.flat_map(|user| &user.credential_infos);
-            let hashes: Vec<_> = mechanisms
-                .filter_map(|info| ScramHash::from_number(info.mechanism))
-                .collect();
-            if hashes.is_empty() {
+            let Some(hashes) = users.remove(&name) else {
                 return Err(Failure::Message(format!("there is no user {name}")));
-            }
-            for hash in hashes {
-                admin.delete_password(&name, hash).await?;
-            }
+            };
+            admin.change_passwords(&Str::from(name), &hashes, &[]).await?;
         }
     }
     let mut table = Table::new(&["user", "mechanism"]);
-    for user in admin.scram_users().await? {
-        for info in &user.credential_infos {
-            let hash = ScramHash::from_number(info.mechanism);
-            let mechanism = hash.map(|hash| Mechanism::Scram(hash).name());
-            table.row([json!(&*user.user), json!(mechanism)]);
+    for (user, hashes) in users {
+        for hash in hashes {
+            table.row([json!(user), json!(Mechanism::Scram(hash).name())]);
         }
     }
     Ok(table.show(arguments.output.format)?)

@@ -1,6 +1,9 @@
 //! SCRAM users and access rules.
 
-use axum::extract::{Json, Path, Query};
+use axum::extract::{Extension, Json, Path, Query};
+use axum::http::StatusCode;
+use klamm_client::{Admin, Cluster};
+use klamm_http::Account;
 use klamm_protocol::Str;
 use klamm_security::Secret;
 use klamm_security::acl::{Acl, CLUSTER, Operation, PatternType, Permission, ResourceType};
@@ -30,35 +33,65 @@ pub(crate) async fn list(visitor: Visitor) -> Result<Json<Value>, ApiError> {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Password {
     password: String,
+    /// Whether an existing user is an error.
+    #[serde(default)]
+    only_new: bool,
 }
 
 /// Sets a user's password for each SCRAM mechanism; creates the user if necessary.
 pub(crate) async fn set(
     visitor: Visitor,
+    account: Option<Extension<Account>>,
     Path(user): Path<String>,
     Json(body): Json<Password>,
 ) -> Result<Json<Value>, ApiError> {
-    if body.password.is_empty() {
+    if body.password.trim().is_empty() {
         return Err(ApiError::bad_request("the password must not be empty"));
     }
-    let (name, password) = (Str::from(user), Secret::new(body.password));
-    for hash in HASHES {
-        visitor.admin.set_password(&name, hash, &password).await?;
+    let name = Str::from(user);
+    let exists = !visitor.admin.scram_hashes(&name).await?.is_empty();
+    if exists && body.only_new {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("the user {name} exists already"),
+        ));
+    }
+    // The sign-in drops such blanks.
+    if !exists && name.trim() != &*name {
+        return Err(ApiError::bad_request("a name must not begin or end with a blank"));
+    }
+    let admin = admin_for_changing(&name, visitor, account).await?;
+    admin
+        .set_password(&name, &HASHES, &Secret::new(body.password))
+        .await?;
+    Ok(Json(json!({ "user": &*name })))
+}
+
+pub(crate) async fn delete(
+    visitor: Visitor,
+    account: Option<Extension<Account>>,
+    Path(user): Path<String>,
+) -> Result<Json<Value>, ApiError> {
+    let name = Str::from(user);
+    let admin = admin_for_changing(&name, visitor, account).await?;
+    if !admin.delete_user(&name).await? {
+        return Err(ApiError::missing(format!("there is no user {name}")));
     }
     Ok(Json(json!({ "user": &*name })))
 }
 
-pub(crate) async fn delete(visitor: Visitor, Path(user): Path<String>) -> Result<Json<Value>, ApiError> {
-    let name = Str::from(user);
-    let users = visitor.admin.scram_users().await?;
-    let known = users.iter().find(|user| user.user == name);
-    let known = known.ok_or_else(|| ApiError::missing(format!("there is no user {name}")))?;
-    for info in &known.credential_infos {
-        if let Some(hash) = ScramHash::from_number(info.mechanism) {
-            visitor.admin.delete_password(&name, hash).await?;
-        }
-    }
-    Ok(Json(json!({ "user": &*name })))
+/// A visitor's usual connections break with its login, so they would lose the response to a change of that login.
+async fn admin_for_changing(
+    user: &str,
+    visitor: Visitor,
+    account: Option<Extension<Account>>,
+) -> Result<Admin, ApiError> {
+    let Some(own) = account.filter(|account| account.identity().name() == user) else {
+        return Ok(visitor.admin);
+    };
+    let options = own.options_for_last_change("klamm-console");
+    let options = options.map_err(|reason| ApiError::new(StatusCode::UNAUTHORIZED, reason))?;
+    Ok(Admin::new(Cluster::connect(options).await?))
 }
 
 fn allow() -> String {
@@ -145,6 +178,8 @@ pub(crate) async fn rules(visitor: Visitor) -> Result<Json<Value>, ApiError> {
 
 pub(crate) async fn add_rule(visitor: Visitor, Json(rule): Json<Rule>) -> Result<Json<Rule>, ApiError> {
     let acl = rule.acl()?;
+    acl.check_wildcard()
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     visitor.admin.create_acls(std::slice::from_ref(&acl)).await?;
     Ok(Json(Rule::from(&acl)))
 }

@@ -478,7 +478,6 @@ async fn mark(admin: &Admin, change: fn(Str, Str) -> ConfigChange, id: i32) -> R
 }
 
 async fn change_brokers(admin: &Admin, change: Change) -> Result<(), Error> {
-    let hash = ScramHash::Sha512;
     match change {
         Change::CreateTopic {
             name,
@@ -529,8 +528,15 @@ async fn change_brokers(admin: &Admin, change: Change) -> Result<(), Error> {
             .await?
             .into_iter()
             .try_for_each(|(_, done)| done),
-        Change::SetPassword { user, password, .. } => admin.set_password(&user.into(), hash, &password).await,
-        Change::DeletePassword(user) => admin.delete_password(&user.into(), hash).await,
+        Change::SetPassword { user, password, .. } => {
+            // The user may also have a password from `klamm user set`, which must not stay valid.
+            let user = Str::from(user);
+            let mut hashes = admin.scram_hashes(&user).await?;
+            hashes.retain(|hash| *hash != ScramHash::Sha512);
+            hashes.push(ScramHash::Sha512);
+            admin.set_password(&user, &hashes, &password).await
+        }
+        Change::DeletePassword(user) => admin.delete_user(&user.into()).await.map(drop),
         Change::Allow(acls) => admin.create_acls(&acls).await,
         Change::Revoke(acls) => admin.delete_acls(&acls).await.map(|_| ()),
         Change::SetQuotas { user, quotas } => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::ArgGroup;
 use klamm_client::Admin;
-use klamm_client::admin::{ConfigChange, ConfigResource, ConfigSource};
+use klamm_client::admin::{ConfigChange, ConfigResource, ConfigSource, NewPassword};
 use klamm_protocol::messages::alter_client_quotas::{EntityData, OpData};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Secret;
@@ -311,20 +311,18 @@ async fn alter_quotas(
 }
 
 async fn alter_user(admin: &Admin, user: &Str, added: &Properties, deleted: &[&str]) -> Result<(), Failure> {
-    // All are read first, so that a wrong one changes nothing.
     let deleted: Vec<ScramHash> = deleted.iter().map(|name| scram(name)).collect::<Result<_, _>>()?;
-    let added = added
-        .0
-        .iter()
-        .map(|(name, value)| Ok((scram(name)?, credential(value)?)));
-    let added: Vec<_> = added.collect::<Result<_, Failure>>()?;
-    for hash in deleted {
-        admin.delete_password(user, hash).await?;
+    let mut new = Vec::new();
+    for (name, value) in &added.0 {
+        let hash = scram(name)?;
+        let (iterations, password) = credential(value)?;
+        new.push(NewPassword {
+            hash,
+            iterations,
+            password,
+        });
     }
-    for (hash, (iterations, password)) in added {
-        admin.set_password_with(user, hash, &password, iterations).await?;
-    }
-    Ok(())
+    Ok(admin.change_passwords(user, &deleted, &new).await?)
 }
 
 fn scram(name: &str) -> Result<ScramHash, Failure> {
