@@ -11,7 +11,7 @@ use klamm_protocol::messages::sasl_authenticate::SaslAuthenticateResponse;
 use klamm_protocol::messages::sasl_handshake::SaslHandshakeResponse;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Identity;
-use klamm_security::sasl::{self, CredentialStore, Mechanism, SaslExchange, SaslStep};
+use klamm_security::sasl::{self, CredentialStore, LoginSource, Mechanism, SaslExchange, SaslStep};
 
 use crate::api::api_versions;
 use crate::codec::{Inbound, Outbound, Request, Response};
@@ -85,6 +85,9 @@ pub(crate) enum LoginFailure {
     /// The login has expired and was not renewed.
     #[error("the login of {0} has ended and was not renewed")]
     Expired(String),
+    /// The [`LoginSource`] is gone.
+    #[error("the user or delegation token of its login was deleted")]
+    Deleted,
 }
 
 impl LoginFailure {
@@ -354,6 +357,7 @@ fn step(
     let renewal = Renewal {
         mechanism,
         identity: login.identity,
+        source: login.source,
         lifetime_ms: lifetime_ms.unwrap_or(0),
         begun_ms: context.now.elapsed_ms,
         max_ms,
@@ -369,6 +373,8 @@ pub(crate) struct Renewal {
     pub mechanism: Mechanism,
     /// The client's principal.
     pub identity: Identity,
+    /// The user or token whose deletion ends the login.
+    pub source: Option<LoginSource>,
     /// How long the login is valid, in milliseconds; 0 for ever.
     lifetime_ms: u64,
     begun_ms: u64,

@@ -78,6 +78,8 @@ pub struct TokenRules {
     pub groups_delimiter: Option<String>,
     /// Whether a token without the claim for groups says that its user is in none. Otherwise the groups are unknown.
     pub groups_are_optional: bool,
+    /// Whether the provider verifies all addresses, so that a name which is one needs no claim that says so.
+    pub addresses_are_verified: bool,
     /// Whether the claim `typ`, or else `token_type`, has to be `Bearer`.
     pub requires_bearer_type: bool,
     /// Whether the claim `iat` is required.
@@ -96,6 +98,7 @@ impl TokenRules {
             fallback_prefix: String::new(),
             groups_delimiter: None,
             groups_are_optional: false,
+            addresses_are_verified: false,
             requires_bearer_type: false,
             requires_issue_time: true,
             claim_check: None,
@@ -121,7 +124,11 @@ impl TokenRules {
         }
         let claims = UserClaims(claims);
         let name = |path: &str, prefix: &str| {
-            Ok::<_, JwtError>(claims.name(path)?.map(|name| format!("{prefix}{name}")))
+            let name = claims.name(path)?;
+            if name.is_some() && !self.addresses_are_verified && claims.lacks_verification(path) {
+                return Err(JwtError::UnverifiedAddress);
+            }
+            Ok(name.map(|name| format!("{prefix}{name}")))
         };
         let name = match (
             name(&self.jwt.principal_claim, &self.principal_prefix)?,
@@ -157,11 +164,6 @@ impl TokenRules {
         UserClaims(claims)
             .overage_marker(&self.jwt.groups_claim)
             .is_some()
-    }
-
-    /// Whether the user's name is an address, and the claims do not say whether the provider has verified it.
-    pub fn lacks_verification(&self, claims: &Map<String, Value>) -> bool {
-        UserClaims(claims).lacks_verification(&self.jwt.principal_claim)
     }
 }
 
@@ -237,6 +239,18 @@ pub enum JwtError {
     /// A claim is missing or malformed, or has a value that is not allowed.
     #[error("the token's claim {0:?} is missing or malformed, or has a value that is not allowed")]
     Claim(String),
+    /// The user's name is an address, and no claim says whether the provider has verified it.
+    #[error(
+        "the user's name is an address, and no claim such as email_verified confirms it: let the provider send that \
+         claim, or set klamm.oauthbearer.addresses.verified=true if it verifies all addresses"
+    )]
+    UnverifiedAddress,
+    /// The user's name is that of a super user who logs in without the provider.
+    #[error(
+        "{0:?} is a super user who logs in without the identity provider: use another name there, or delete this \
+         user's password"
+    )]
+    ReservedName(String),
     /// There are no keys to check the token with.
     #[error("tokens cannot be checked now: the identity provider's keys are not there")]
     NoKeys,
@@ -458,7 +472,11 @@ pub fn check_unsigned(token: &str, rules: &JwtRules, now_ms: i64) -> Result<Clai
     if parts.header.get("alg").and_then(Value::as_str) != Some("none") {
         return Err(JwtError::Algorithm);
     }
-    Ok(check_claims(parts.claims()?, &TokenRules::new(rules.clone()), now_ms)?.claims)
+    let rules = TokenRules {
+        addresses_are_verified: true,
+        ..TokenRules::new(rules.clone())
+    };
+    Ok(check_claims(parts.claims()?, &rules, now_ms)?.claims)
 }
 
 /// When a token says that it expires, in milliseconds since 1970. Nothing is verified: this is for its holder.

@@ -75,7 +75,7 @@ impl ResponseFilter {
 /// Has an arm for each API that uses [`ResponseFilter::Hide`].
 fn hide(client: &RequestContext<'_>, response: &mut Response) {
     match response {
-        Response::CreateTopics(reply) => topics::hide_settings(client, reply),
+        Response::CreateTopics(reply) => topics::hide_created(client, reply),
         Response::DescribeTopicPartitions(reply) => topics::fill_operations(client, reply),
         Response::OffsetFetch(reply) => groups::hide_offsets(client, reply),
         Response::DescribeGroups(reply) => groups::fill_operations(client, reply),

@@ -1,5 +1,6 @@
 //! Access rules for requests about topics.
 
+use klamm_consensus::controller::hide_colliding_topic;
 use klamm_protocol::messages::create_topics::*;
 use klamm_protocol::messages::delete_records::*;
 use klamm_protocol::messages::delete_topics::*;
@@ -160,8 +161,19 @@ pub(super) fn create_topics(client: &RequestContext<'_>, mut request: CreateTopi
     Authorization::Filter(Request::CreateTopics(request), finish)
 }
 
-/// The right to create a topic does not include the right to read its settings.
-pub(super) fn hide_settings(client: &RequestContext<'_>, response: &mut CreateTopicsResponse) {
+/// The right to create a topic does not include the right to read its settings, or to learn the name of another topic.
+pub(super) fn hide_created(client: &RequestContext<'_>, response: &mut CreateTopicsResponse) {
+    for message in response
+        .topics
+        .iter_mut()
+        .filter_map(|topic| topic.error_message.as_mut())
+    {
+        if let Some(hidden) =
+            hide_colliding_topic(message, |other| client.topic_quietly(Operation::Describe, other))
+        {
+            *message = hidden.into();
+        }
+    }
     let hides = |topic: &&mut CreatableTopicResult| {
         topic.error_code.is_none() && !client.topic_quietly(Operation::DescribeConfigs, &topic.name)
     };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use klamm_consensus::controller::hide_colliding_topic;
 use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataDelta, NewTopic};
 use klamm_protocol::{ErrorCode, Str};
 
@@ -132,7 +133,9 @@ impl AutoCreation {
         let refusal = refused.filter(|refusal| refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS)?;
         let (code, message) = (refusal.code, refusal.message);
         tracing::warn!(topic = %&**name, ?code, ?message, "automatic creation of a topic failed");
-        Some(message.map_or_else(|| code.name().to_owned(), |message| message.to_string()))
+        let reason = message.as_deref().unwrap_or(code.name());
+        // All members of a streams group get the reason, whatever their rights.
+        Some(hide_colliding_topic(reason, |_| false).unwrap_or_else(|| reason.to_owned()))
     }
 }
 

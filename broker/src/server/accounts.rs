@@ -12,6 +12,7 @@ use klamm_security::tls::ClientAuth;
 use super::closing::DisconnectReason;
 use super::login::{failed_login_delay, with_login_context};
 use super::shared::ServerState;
+use super::users::is_reserved_name;
 use crate::config::{SaslConfig, SecurityConfig};
 use crate::login::{LoginContext, LoginFailure};
 
@@ -111,6 +112,11 @@ impl Logins {
         let mut mechanisms = config.security.sasl.values().flat_map(|sasl| &sasl.mechanisms);
         let has_others = mechanisms.any(|one| *one == Mechanism::OAuthBearer) || self.take_certificates();
         !has_others || self.shared.driver.image().security.was_deleted(name)
+    }
+
+    /// Whether no user of an identity provider may have this name, since it is that of a super user with a password.
+    pub fn is_reserved_name(&self, name: &str) -> bool {
+        is_reserved_name(&self.shared.driver.config(), &self.shared.driver.image(), name)
     }
 
     /// The user of an identity provider's token. Any client can make an unsigned token, so those do not count.

@@ -228,6 +228,8 @@ impl Driver {
         let mut seen = lock(&self.seen);
         if !Arc::ptr_eq(&seen.0, control_plane.config()) || !Arc::ptr_eq(&seen.1, control_plane.image()) {
             self.spans.configure(&control_plane.config().traces);
+            let security = &control_plane.image().security;
+            let has_same_logins = security.shares_sources_with(&seen.1.security);
             *seen = (
                 Arc::clone(control_plane.config()),
                 Arc::clone(control_plane.image()),
@@ -235,6 +237,10 @@ impl Driver {
             self.seen_index
                 .store(control_plane.metadata_index(), Ordering::Release);
             self.changes.send_replace(());
+            drop(seen);
+            if !has_same_logins {
+                self.mailboxes.close_deleted_logins(security);
+            }
         }
     }
 

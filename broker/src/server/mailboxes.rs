@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use klamm_consensus::security::SecurityImage;
+use klamm_security::sasl::LoginSource;
 use smallvec::SmallVec;
 
 use super::clock::Clock;
@@ -16,6 +18,7 @@ use crate::base::ids::Account;
 use crate::base::small_list::SmallList;
 use crate::codec::Outbound;
 use crate::connection::Splitter;
+use crate::login::LoginFailure;
 use crate::{ConnectionId, ProduceStage};
 
 /// The mailboxes of all open connections.
@@ -70,6 +73,16 @@ impl Mailboxes {
         self.stripes.iter().map(|stripe| lock(&stripe.0).len()).sum()
     }
 
+    /// Closes the connections of the users and delegation tokens that `security` lacks.
+    #[cold]
+    pub(super) fn close_deleted_logins(&self, security: &SecurityImage) {
+        for stripe in &self.stripes {
+            for mailbox in lock(&stripe.0).values() {
+                mailbox.close_if_login_is_deleted(security);
+            }
+        }
+    }
+
     /// Closes all connections once the responses that are ready are sent. Requests that still wait get none.
     pub(super) fn close_all(&self) {
         for stripe in &self.stripes {
@@ -89,6 +102,8 @@ pub(super) struct Mailbox {
     /// Set for a client. The thread that has a shard's reply calls it, so that only a whole response wakes the
     /// connection.
     pub(super) splitter: Mutex<Option<Splitter>>,
+    /// Set if the metadata has the user or token of the connection's login.
+    pub(super) login_source: Mutex<Option<LoginSource>>,
     /// The connection reads no further request until this time, in [`Clock::elapsed_ms`].
     held_until_ms: AtomicU64,
     /// Whether a follower fetches on the connection, and whether its latest Produce has `acks=1`. See `follower_sends`.
@@ -141,6 +156,15 @@ impl Mailbox {
     pub(super) fn close(&self, reason: impl Into<DisconnectReason>) {
         lock(&self.content).closing = Some(reason.into());
         self.waiter.wake.notify_one();
+    }
+
+    pub(super) fn close_if_login_is_deleted(&self, security: &SecurityImage) {
+        let is_deleted = lock(&self.login_source)
+            .as_ref()
+            .is_some_and(|source| !security.has_source(source));
+        if is_deleted {
+            self.close(DisconnectReason::Login(LoginFailure::Deleted));
+        }
     }
 
     /// Notes that a request has reached a stage just now.

@@ -220,6 +220,7 @@ impl Session {
 
     /// Serves the connection until it ends.
     pub(super) async fn serve(&mut self) {
+        self.watch_login_source();
         // The quorum has a runtime of its own, and never waits for a worker of the clients.
         let close_reason = match (self.port.is_for_nodes, pin!(self.run())) {
             (true, work) => work.await,
@@ -471,6 +472,12 @@ impl Session {
             Some(DisconnectReason::Shutdown) if self.close_reason.is_none() => {
                 self.end(DisconnectReason::Shutdown)
             }
+            // A user who deletes itself still gets the response.
+            Some(reason @ DisconnectReason::Login(LoginFailure::Deleted)) => {
+                if !matches!(self.close_reason, Some(DisconnectReason::Login(_))) {
+                    self.end(reason);
+                }
+            }
             Some(DisconnectReason::Shutdown) | None => {}
             Some(close_reason) => return Err(close_reason),
         }
@@ -673,6 +680,15 @@ impl Session {
         client.request(bytes);
     }
 
+    /// Lets the connection end with the user or token of its login, also if that was deleted during the login.
+    fn watch_login_source(&self) {
+        if let Some((_, renewal)) = &self.renewal {
+            lock(&self.mailbox.login_source).clone_from(&renewal.source);
+            self.mailbox
+                .close_if_login_is_deleted(&self.shared.driver.image().security);
+        }
+    }
+
     /// Returns the request, unless it renews the login or the login has expired.
     fn renew(&mut self, sequence: u64, inbound: Inbound) -> Option<Inbound> {
         let Some((terms, renewal)) = &mut self.renewal else {
@@ -690,6 +706,7 @@ impl Session {
             RenewalStep::Pass => return Some(inbound),
             RenewalStep::Response(response) => {
                 let _ = self.order.respond(sequence, Some(reply(response)));
+                self.watch_login_source();
             }
             RenewalStep::End(response, failure) => {
                 let _ = self.order.respond(sequence, response.map(reply));

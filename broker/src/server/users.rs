@@ -20,7 +20,14 @@ pub(super) struct Users<'a> {
 
 impl Users<'_> {
     fn verify(&self, token: &str) -> Result<VerifiedToken, JwtError> {
-        self.keys.check(self.config, self.listener, token, self.now_ms)
+        let verified = self.keys.check(self.config, self.listener, token, self.now_ms)?;
+        let name = &verified.claims.principal;
+        // A password for the nodes' name must not stop the quorum, which its deletion would need.
+        if !self.config.cluster.is_for_nodes(self.listener) && is_reserved_name(self.config, self.image, name)
+        {
+            return Err(JwtError::ReservedName(name.clone()));
+        }
+        Ok(verified)
     }
 
     /// The rules of a listener that takes unsigned tokens.
@@ -32,14 +39,34 @@ impl Users<'_> {
     /// The owner of a delegation token. The token does not record groups, which a user of an identity provider may have.
     fn owner(&self, principal: &Arc<str>) -> Identity {
         let (owner, listeners) = (Identity::of_principal(principal), &self.config.security.sasl);
-        let mut hashes = [ScramHash::Sha256, ScramHash::Sha512].into_iter();
-        let has_password = hashes.any(|hash| self.image.security.scram(owner.name(), hash).is_some())
-            || (listeners.values()).any(|sasl| sasl.plain_users.contains_key(owner.name()));
-        match !has_password && listeners.values().any(|sasl| sasl.oauth.is_some()) {
+        match !has_password(self.config, self.image, owner.name())
+            && listeners.values().any(|sasl| sasl.oauth.is_some())
+        {
             true => owner.with_unknown_groups(),
             false => owner,
         }
     }
+}
+
+/// Whether a user has a password for SCRAM or PLAIN.
+fn has_password(config: &BrokerConfig, image: &MetadataImage, name: &str) -> bool {
+    let mut listeners = config.security.sasl.values();
+    image.security.has_scram_user(name) || listeners.any(|sasl| sasl.plain_users.contains_key(name))
+}
+
+/// Whether a name belongs to a super user of the cluster itself. Users choose their own names at many identity providers.
+pub(super) fn is_reserved_name(config: &BrokerConfig, image: &MetadataImage, name: &str) -> bool {
+    let user = Identity::user(name);
+    let is_user_of_port = |setting: &str| {
+        let mut logins = config.values.find(setting).0.unwrap_or_default().split(',');
+        logins.any(|login| login.trim().split(':').next() == Some(name))
+    };
+    let authorizer = config.security.authorizer.as_ref();
+    authorizer.is_some_and(|authorizer| authorizer.is_super(&user))
+        && (user.is_anonymous()
+            || has_password(config, image, name)
+            || is_user_of_port("klamm.http.users")
+            || is_user_of_port("klamm.admin.users"))
 }
 
 impl CredentialStore for Users<'_> {

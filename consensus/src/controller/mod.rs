@@ -39,6 +39,7 @@ use klamm_storage::bug::PlantedBug;
 use partition::{LeaderCandidates, MinIsr, PartitionChange};
 pub(crate) use parts::RequestParts;
 pub(crate) use sessions::{BrokerSessions, FenceCause};
+pub use topics::hide_colliding_topic;
 
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};

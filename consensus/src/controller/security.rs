@@ -1,6 +1,8 @@
 //! Access rules, credentials, quotas and delegation tokens.
 
-use klamm_protocol::ErrorCode;
+use std::collections::BTreeSet;
+
+use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Acl, AclFilter};
 
 use super::{DecisionBuilder, invalid_request};
@@ -114,17 +116,25 @@ impl DecisionBuilder<'_> {
         Ok(SecurityResponse::DeletedAcls(deleted))
     }
 
+    /// Makes all changes of a user, or none.
     fn alter_scram(&mut self, changes: &[ScramChange]) -> SecurityResponse {
+        let security = &self.image.security;
+        let only_new = changes.contains(&ScramChange::only_new());
+        let is_there = |change: &ScramChange| security.scram(&change.user, change.hash).is_some();
+        let deletes_nothing = |change: &&ScramChange| change.credential.is_none() && !is_there(change);
+        let refused_users: BTreeSet<&str> = changes
+            .iter()
+            .filter(deletes_nothing)
+            .map(|change| &*change.user)
+            .collect();
         let mut results = Vec::with_capacity(changes.len());
         let mut credentials = Vec::new();
-        let only_new = changes.contains(&ScramChange::only_new());
         for change in changes {
-            let is_there = self.image.security.scram(&change.user, change.hash).is_some();
-            if only_new && (is_there || self.image.security.was_deleted(&change.user)) {
+            if only_new && (is_there(change) || security.was_deleted(&change.user)) {
                 results.push(Ok(()));
                 continue;
             }
-            if change.credential.is_none() && !is_there {
+            if refused_users.contains(&*change.user) {
                 let message = "Attempt to delete a user credential that does not exist";
                 results.push(Err(ApiError::new(ErrorCode::RESOURCE_NOT_FOUND, message)));
                 continue;
@@ -137,8 +147,25 @@ impl DecisionBuilder<'_> {
             results.push(Ok(()));
         }
         if !credentials.is_empty() {
+            let users: BTreeSet<Str> = credentials.iter().map(|record| record.user.clone()).collect();
             self.record(ScramChanged { credentials });
+            self.remove_tokens_of_deleted(users);
         }
         SecurityResponse::AlteredScram(results)
+    }
+
+    /// Removes the delegation tokens of those `changed_users` that have no credential left.
+    fn remove_tokens_of_deleted(&mut self, mut changed_users: BTreeSet<Str>) {
+        let security = &self.image.security;
+        changed_users.retain(|user| !security.has_scram_user(user));
+        let owners: BTreeSet<String> = changed_users.iter().map(|user| format!("User:{user}")).collect();
+        let tokens = security.tokens().filter(|token| owners.contains(&*token.owner));
+        let removed: Vec<Str> = tokens.map(|token| (&*token.id).into()).collect();
+        if !removed.is_empty() {
+            self.record(TokensChanged {
+                tokens: Vec::new(),
+                removed,
+            });
+        }
     }
 }

@@ -20,6 +20,17 @@ use crate::state_topics::StateTopic;
 const MAX_NAME_LENGTH: usize = 249;
 const KRAFT_TOPIC: &str = "__cluster_metadata";
 
+/// Kafka's words before the name of the topic that a new one collides with.
+const COLLISION: &str = "collides with existing topic: ";
+
+/// Removes the existing topic's name from the message about a collision, unless the client may see that topic. Returns
+/// `None` if the message can stay.
+pub fn hide_colliding_topic(message: &str, may_see: impl FnOnce(&str) -> bool) -> Option<String> {
+    let (beginning, other) = message.split_once(COLLISION)?;
+    (!may_see(other))
+        .then(|| format!("{beginning}collides with an existing topic, since '.' and '_' count as equal."))
+}
+
 impl DecisionBuilder<'_> {
     pub(super) fn create_topics(&mut self, topics: Vec<NewTopic>, validate_only: bool) -> ControllerResponse {
         let twice = repeated(topics.iter().map(|t| t.name.clone()));
@@ -75,7 +86,7 @@ impl DecisionBuilder<'_> {
         }
         // Differs from Kafka, which lets two topics of one request collide with each other.
         if let Some(other) = self.image.colliding_topic(&name) {
-            let message = format!("Topic '{name}' collides with existing topic: {other}");
+            let message = format!("Topic '{name}' {COLLISION}{other}");
             return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
         let mut configs = self.check_new_configs(&name, &topic.configs)?;

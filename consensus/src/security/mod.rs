@@ -11,7 +11,7 @@ use klamm_protocol::Str;
 use klamm_security::Token;
 use klamm_security::acl::{Acl, AclFilter, AclRules};
 use klamm_security::quota::{QuotaEntity, QuotaKey, QuotaTable};
-use klamm_security::sasl::{ScramCredential, ScramHash};
+use klamm_security::sasl::{LoginSource, ScramCredential, ScramHash};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::api_error::ApiError;
@@ -36,6 +36,27 @@ impl SecurityImage {
     /// A user's SCRAM credential.
     pub fn scram(&self, user: &str, hash: ScramHash) -> Option<&Arc<ScramCredential>> {
         self.scram.get(&(Str::from(user), hash))
+    }
+
+    /// Whether a user has a SCRAM credential of any mechanism.
+    pub fn has_scram_user(&self, user: &str) -> bool {
+        [ScramHash::Sha256, ScramHash::Sha512]
+            .into_iter()
+            .any(|hash| self.scram(user, hash).is_some())
+    }
+
+    /// Whether the source of a login still exists.
+    pub fn has_source(&self, source: &LoginSource) -> bool {
+        match source {
+            LoginSource::ScramUser(user) => self.has_scram_user(user),
+            LoginSource::DelegationToken(id) => self.token(id).is_some(),
+        }
+    }
+
+    /// Whether no credential and no token has changed since an earlier image. Takes constant time, and may be false
+    /// for equal images.
+    pub fn shares_sources_with(&self, earlier: &SecurityImage) -> bool {
+        self.scram.ptr_eq(&earlier.scram) && self.tokens.ptr_eq(&earlier.tokens)
     }
 
     /// Whether a credential of this user was ever deleted. After the deletion of 10,000 users, true for any name.

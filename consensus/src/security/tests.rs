@@ -260,3 +260,28 @@ fn credentials_quotas_and_tokens_can_be_added_and_removed() {
     log.done(SecurityRequest::RemoveTokens(vec!["t".into()]));
     assert_eq!(log.image, empty);
 }
+
+#[test]
+fn the_changes_of_a_user_are_whole_and_its_tokens_end_with_its_last_credential() {
+    use ScramHash::{Sha256, Sha512};
+    let mut log = Log::default();
+    let change = |hash, is_set: bool| ScramChange {
+        user: "a".into(),
+        hash,
+        credential: is_set.then(|| credential(hash)),
+    };
+    let mut of_another = token("other", 50);
+    of_another.owner = "User:b".into();
+    log.done(SecurityRequest::PutToken(of_another));
+    log.done(SecurityRequest::PutToken(token("t", 50)));
+    let mut alter = |changes: &[ScramChange]| {
+        log.submit(SecurityRequest::AlterScram(changes.to_vec()));
+        let security = &log.image.security;
+        (security.scram_users().count(), security.tokens().count())
+    };
+    assert_eq!(alter(&[change(Sha256, false), change(Sha512, true)]), (0, 2));
+    assert_eq!(alter(&[change(Sha256, true)]), (1, 2));
+    assert_eq!(alter(&[change(Sha256, false), change(Sha512, true)]), (1, 2));
+    assert_eq!(alter(&[change(Sha512, false)]), (0, 1));
+    assert!(log.image.security.token("other").is_some());
+}

@@ -96,6 +96,10 @@ impl BrokerAuth for Users {
         self.logins.password_version(name)
     }
 
+    fn is_reserved_name(&self, name: &str) -> bool {
+        self.logins.is_reserved_name(name)
+    }
+
     fn was_deleted(&self, name: &str) -> bool {
         self.logins.was_deleted(name)
     }

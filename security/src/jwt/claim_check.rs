@@ -4,6 +4,9 @@
 //! @.['kubernetes.io'].namespace in ['shop', 'billing'] && ('kafka' in @.aud || !@.internal)
 //! ```
 //! It is a filter of JSONPath. A path alone holds if its claim is neither missing, null nor an empty string.
+//!
+//! A comparison with a missing claim is unknown, as one with NULL is in SQL: neither it nor its negation holds. Otherwise
+//! `@.role != 'guest'` would admit each token that lacks the claim. Only `== null` and `!= null` test for a missing claim.
 
 use regex::Regex;
 use serde_json::{Map, Value};
@@ -83,7 +86,7 @@ impl ClaimCheck {
             Condition::All(parts) => &parts[..],
             other => std::slice::from_ref(other),
         };
-        let violated = parts.iter().find(|part| !part.holds(claims))?;
+        let violated = parts.iter().find(|part| part.evaluate(claims) != Some(true))?;
         Some(
             violated
                 .first_path()
@@ -94,20 +97,35 @@ impl ClaimCheck {
 }
 
 impl Condition {
-    fn holds(&self, claims: &Map<String, Value>) -> bool {
+    /// `None` if the result depends on a missing claim.
+    fn evaluate(&self, claims: &Map<String, Value>) -> Option<bool> {
+        // One part with the deciding result settles the whole, also beside an unknown one.
+        let combine = |parts: &[Condition], deciding: bool| {
+            let results = Vec::from_iter(parts.iter().map(|part| part.evaluate(claims)));
+            if results.contains(&Some(deciding)) {
+                return Some(deciding);
+            }
+            (!results.contains(&None)).then_some(!deciding)
+        };
         match self {
-            Condition::All(parts) => parts.iter().all(|part| part.holds(claims)),
-            Condition::Any(parts) => parts.iter().any(|part| part.holds(claims)),
-            Condition::Not(inner) => !inner.holds(claims),
-            Condition::Exists(path) => path
-                .find(claims)
-                .is_some_and(|value| !value.is_null() && value.as_str() != Some("")),
+            Condition::All(parts) => combine(parts, false),
+            Condition::Any(parts) => combine(parts, true),
+            Condition::Not(inner) => inner.evaluate(claims).map(|holds| !holds),
+            Condition::Exists(path) => {
+                let value = path.find(claims);
+                Some(value.is_some_and(|value| !value.is_null() && value.as_str() != Some("")))
+            }
             Condition::Matches(path, pattern) => {
-                let text = path.find(claims).and_then(Value::as_str);
-                text.is_some_and(|text| pattern.is_match(text))
+                let value = path.find(claims).filter(|value| !value.is_null())?;
+                Some(value.as_str().is_some_and(|text| pattern.is_match(text)))
             }
             Condition::Compares(left, comparison, right) => {
-                comparison.holds(left.value(claims), right.value(claims))
+                let tests_for_null = [left, right]
+                    .iter()
+                    .any(|side| matches!(side, Operand::Literal(Value::Null)));
+                let (left, right) = (left.value(claims), right.value(claims));
+                let is_known = tests_for_null || !(left.is_null() || right.is_null());
+                is_known.then(|| comparison.holds(left, right))
             }
         }
     }

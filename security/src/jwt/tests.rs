@@ -341,6 +341,14 @@ fn a_condition_on_claims_admits_only_the_tokens_that_meet_it() {
         ("@.sub || @.missing && @.missing", true),
         ("(@.sub || @.missing) && @.missing", false),
         ("!(@.level == 9)", false),
+        ("@.missing != 'guest'", false),
+        ("@.missing nin ['guest']", false),
+        ("@.missing == @.absent", false),
+        ("!(@.missing == 'guest')", false),
+        ("!(@.missing =~ /guest/)", false),
+        ("!@.missing || @.missing != 'guest'", true),
+        ("!(@.missing && @.missing == 'guest')", true),
+        ("@.missing == null && @.sub != null", true),
     ] {
         assert_eq!(verify(condition).is_ok(), holds, "{condition}");
     }
@@ -375,9 +383,10 @@ fn identify(claims: &Value) -> Result<TokenUser, JwtError> {
 fn a_name_that_the_provider_doubts_or_that_is_no_text_is_refused() {
     for flag in ["email_verified", "xms_edov"] {
         let user = |value: &Value| identify(&json!({ "sub": "1", "email": "a@b", flag: value }));
-        for verified in [json!(true), json!("true"), json!("1"), Value::Null] {
+        for verified in [json!(true), json!("true"), json!("1")] {
             assert_eq!(user(&verified).unwrap().name, "a@b", "{flag}: {verified}");
         }
+        assert_eq!(user(&Value::Null), Err(JwtError::UnverifiedAddress));
         for doubted in [
             json!(false),
             json!("false"),

@@ -110,6 +110,17 @@ pub struct Login {
     pub identity: Identity,
     /// When the login's credential expires, in milliseconds since 1970; `None` for never.
     pub expires_ms: Option<i64>,
+    /// `None` if the cluster's metadata has no part in the login, as for PLAIN and OAUTHBEARER.
+    pub source: Option<LoginSource>,
+}
+
+/// The entry of the cluster's metadata that a login rests on. The login ends when that entry is deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoginSource {
+    /// A user by its name, with any password.
+    ScramUser(String),
+    /// A delegation token by its id.
+    DelegationToken(String),
 }
 
 impl From<Claims> for Login {
@@ -117,6 +128,7 @@ impl From<Claims> for Login {
         Login {
             identity: Identity::member(&claims.principal, &claims.groups),
             expires_ms: Some(claims.expires_ms),
+            source: None,
         }
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn check(message: &[u8], accounts: &dyn CredentialStore) -> Result<Sa
     let login = Login {
         identity: Identity::user(name),
         expires_ms: None,
+        source: None,
     };
     Ok(SaslStep::Done(Vec::new(), login))
 }

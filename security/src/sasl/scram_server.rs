@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 
 use super::scram::{ITERATIONS, ScramCredential, ScramHash, attribute, unescape};
-use super::{CredentialStore, Login, Mechanism, SaslFailure, SaslStep};
+use super::{CredentialStore, Login, LoginSource, Mechanism, SaslFailure, SaslStep};
 use crate::identity::Identity;
 
 /// The state before the client's proof.
@@ -55,6 +55,7 @@ pub(super) fn begin(
                 let login = Login {
                     identity: token.owner.by_token(),
                     expires_ms: Some(token.expires_ms),
+                    source: Some(LoginSource::DelegationToken(first.name.clone())),
                 };
                 let password = BASE64.encode(&token.hmac);
                 (ScramCredential::new(hash, &password, salt, ITERATIONS), Ok(login))
@@ -67,6 +68,7 @@ pub(super) fn begin(
                 let login = Login {
                     identity: Identity::user(&first.name),
                     expires_ms: None,
+                    source: Some(LoginSource::ScramUser(first.name.clone())),
                 };
                 (credential, Ok(login))
             }

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs a Klamm of its own"
 )
 
-ALICE = {"email": "alice@shop", "hd": "shop", "groups": ["staff"]}
+ALICE = {"email": "alice@shop", "email_verified": True, "hd": "shop", "groups": ["staff"]}
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +58,8 @@ def at_listener(broker, listener, token):
         ({"groups": "staff,guests"}, "denied"),
         ({"groups": None, "_claim_names": {"groups": "src1"}}, "refused"),
         ({"email_verified": False}, "refused"),
+        ({"email_verified": None}, "refused"),
+        ({"email_verified": None, "xms_edov": True}, "allowed"),
         ({"xms_edov": False}, "refused"),
         ({"hd": "other"}, "refused"),
     ],
@@ -69,9 +71,45 @@ def test_a_listener_and_an_http_port_agree_about_a_token(broker, provider, chang
 
 
 def test_a_listener_can_take_missing_groups_for_none_but_not_if_there_were_too_many(broker, provider):
-    claims = {"email": "alice@shop", "hd": "shop"}
+    claims = {"email": "alice@shop", "email_verified": True, "hd": "shop"}
     assert at_listener(broker, "LENIENT", provider.token(**claims)) == "allowed"
     assert at_listener(broker, "LENIENT", provider.token(**claims, hasgroups=True)) == "refused"
+
+
+def test_a_provider_that_verifies_all_addresses_need_not_say_so(provider):
+    settings = {
+        "sasl.enabled.mechanisms": "OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": provider.url,
+        "sasl.oauthbearer.expected.issuer": "provider",
+        "sasl.oauthbearer.expected.audience": "klamm",
+        "sasl.oauthbearer.sub.claim.name": "email",
+        "klamm.oauthbearer.addresses.verified": "true",
+    }
+    with brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **brokers.NO_PARTS, **settings) as broker:
+        assert at_listener(broker, "LOGIN", provider.token(email="a@shop")) != "refused"
+        assert at_listener(broker, "LOGIN", provider.token(email="a@shop", email_verified=False)) == "refused"
+
+
+def test_no_check_is_dropped_where_kafkas_settings_and_strimzis_options_meet(provider):
+    options = (
+        f'oauth.jwks.endpoint.uri="{provider.url}" oauth.valid.issuer.uri="provider" oauth.check.access.token.type="false" '
+        "oauth.custom.claim.check=\"@.role != 'guest'\""
+    )
+    handler = "io.strimzi.kafka.oauth.server.JaasServerOauthValidatorCallbackHandler"
+    listeners = {"KAFKA": "SASL_PLAINTEXT", "STRIMZI": "SASL_PLAINTEXT"}
+    settings = {
+        "sasl.enabled.mechanisms": "OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": provider.url,
+        "sasl.oauthbearer.expected.issuer": "provider",
+        "sasl.oauthbearer.expected.audience": "klamm",
+        "listener.name.strimzi.oauthbearer.sasl.server.callback.handler.class": handler,
+        **{f"listener.name.{name.lower()}.oauthbearer.sasl.jaas.config": f"{OAUTH_MODULE} {options};" for name in listeners},
+    }
+    with brokers.with_listeners(brokers.Klamm, listeners, **brokers.NO_PARTS, **settings) as broker:
+        for listener in listeners:
+            assert at_listener(broker, listener, provider.token(role="staff")) != "refused"
+            for claims in ({"role": "staff", "aud": "other"}, {"role": "guest"}, {}):
+                assert at_listener(broker, listener, provider.token(**claims)) == "refused", (listener, claims)
 
 
 def test_a_misspelt_check_among_strimzis_options_stops_the_start(provider):

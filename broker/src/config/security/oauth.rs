@@ -1,7 +1,7 @@
 //! How a listener checks OAuth tokens, by Kafka's settings or by Strimzi's options in its `sasl.jaas.config`.
 //!
 //! Strimzi's options apply, with Strimzi's defaults, if the listener has Strimzi's handler or lacks Kafka's URL of the
-//! keys. The options about the connection to the provider apply in both cases.
+//! keys. The condition on claims, and the options about the connection to the provider, apply in both cases.
 
 use klamm_security::jwt::{ClaimCheck, JwtRules, TokenRules, check_claim_path};
 use klamm_security::sasl::Mechanism;
@@ -19,6 +19,7 @@ const JAAS: &str = "sasl.jaas.config";
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const UNSIGNED: &str = "klamm.oauthbearer.unsigned";
 const CLAIM_CHECK: &str = "klamm.oauthbearer.claim.check";
+const CUSTOM_CHECK: &str = "oauth.custom.claim.check";
 
 /// Strimzi's defaults.
 const STRIMZI_REFRESH_MS: u64 = 300_000;
@@ -223,8 +224,13 @@ impl ListenerScope<'_> {
             rules: TokenRules::new(oauth.rules.clone()),
         };
         validation.rules.groups_are_optional = self.oauth_flag("klamm.oauthbearer.groups.optional");
+        validation.rules.addresses_are_verified = self.oauth_flag("klamm.oauthbearer.addresses.verified");
         let check = self.oauth_text(CLAIM_CHECK).map(ClaimCheck::parse).transpose();
-        validation.rules.claim_check = check.map_err(|invalid| error(CLAIM_CHECK, invalid.to_string()))?;
+        let check = check.map_err(|invalid| error(CLAIM_CHECK, invalid.to_string()))?;
+        let custom = entry.as_ref().and_then(|entry| entry.text(CUSTOM_CHECK));
+        let custom = custom.map(ClaimCheck::parse).transpose();
+        let custom = custom.map_err(|invalid| error(JAAS, format!("{CUSTOM_CHECK}: {invalid}")))?;
+        validation.rules.claim_check = check.into_iter().chain(custom).reduce(ClaimCheck::and);
         if let Some(options) = self.strimzi_options()? {
             options.apply_to_validation(&mut validation)?;
         }
@@ -251,6 +257,7 @@ impl ListenerScope<'_> {
         for name in options.keys().filter(|name| name.starts_with("oauth.")) {
             let reason = if is_listed(VALIDATION_OPTIONS, name) {
                 match name.as_str() {
+                    CUSTOM_CHECK => continue,
                     _ if !is_strimzi => {
                         "it checks tokens by sasl.oauthbearer.*, since it lacks Strimzi's handler"
                     }
@@ -336,9 +343,13 @@ impl StrimziOptions {
                 return Err(error(JAAS, format!("{option} {refusal}")));
             }
         }
-        // Beside Kafka's URL, Kafka's settings describe the provider of another listener.
+        // Beside Kafka's URL, Kafka's names of claims are those of another listener's provider. Its checks stay, unless
+        // an option below replaces them.
         if oauth.jwks_url.is_some() {
-            oauth.rules = JwtRules::default();
+            let defaults = JwtRules::default();
+            oauth.rules.principal_claim = defaults.principal_claim;
+            oauth.rules.scope_claim = defaults.scope_claim;
+            oauth.rules.groups_claim = defaults.groups_claim;
         }
         oauth.jwks_url = entry.text("oauth.jwks.endpoint.uri").map(str::to_owned);
         oauth.refresh_ms = self.duration_ms("oauth.jwks.refresh.seconds", STRIMZI_REFRESH_MS)?;
@@ -393,12 +404,6 @@ impl StrimziOptions {
         rules.requires_issue_time = false;
         rules.requires_bearer_type = self.flag("oauth.check.access.token.type")? != Some(false)
             && self.flag("oauth.validation.skip.type.check")? != Some(true);
-        let check = entry
-            .text("oauth.custom.claim.check")
-            .map(ClaimCheck::parse)
-            .transpose();
-        let check = check.map_err(|invalid| error(JAAS, format!("oauth.custom.claim.check: {invalid}")))?;
-        rules.claim_check = (rules.claim_check.take().into_iter().chain(check)).reduce(ClaimCheck::and);
         Ok(())
     }
 }

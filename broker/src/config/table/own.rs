@@ -255,6 +255,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Whether a token without the claim for groups means a user in no group. Otherwise every ACL that denies a group \
          applies to that user.",
     ),
+    boolean("klamm.oauthbearer.addresses.verified", "false").doc(
+        "Whether the identity provider verifies all addresses. Otherwise a user whose name is the token's email address \
+         or phone number needs a claim such as email_verified.",
+    ),
     string_or_null("klamm.oauthbearer.claim.check").doc(
         "A condition that each token has to meet, as in @.groups && @.hd == 'example.com'.",
     ),
