@@ -289,7 +289,11 @@ class Cluster:
                     uid = pod["metadata"]["uid"]
                     if uid not in self.pods:
                         self.pods[uid] = Pod(self, pod)
-                    self.pods[uid].look(pod)
+                    # A pod that waits for a Secret must not hold up the pod that fills it.
+                    try:
+                        self.pods[uid].look(pod)
+                    except (OSError, KeyError) as error:
+                        print(f"node: {pod['metadata']['name']}: {error!r}", file=sys.stderr)
                 for uid in self.pods.keys() - {pod["metadata"]["uid"] for pod in found}:
                     self.pods.pop(uid).end()
                 self.name()

@@ -1,4 +1,27 @@
 ---
+# Other pods reach only the ports that are named here. The ports between the brokers give all rights, so only brokers reach them.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: klamm
+  labels:
+    app.kubernetes.io/name: klamm
+    app.kubernetes.io/instance: klamm
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: klamm
+      app.kubernetes.io/instance: klamm
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {port: kafka}
+        - {port: registry}
+        - {port: connect}
+        - {port: sql}
+        - {port: admin}
+
+---
 # What each broker reads, by the name of its pod. Clients inside of Kubernetes are told the pod's name. Those that come by
 # `kubectl port-forward` are told localhost, and their broker relays to the others.
 apiVersion: v1
@@ -11,7 +34,7 @@ metadata:
 data:
   klamm-0.properties: |
     klamm.relay.listener.names=CLIENTS
-    listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
+    listener.security.protocol.map=CLIENTS:PLAINTEXT
     listeners=CLIENTS://:9092
     log.dirs=/var/lib/kafka/data
     node.id=0

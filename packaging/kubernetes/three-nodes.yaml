@@ -1,5 +1,5 @@
 ---
-# Whoever reaches the ports between the brokers can change everything: brokers alone do.
+# Other pods reach only the ports that are named here. The ports between the brokers give all rights, so only brokers reach them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -20,9 +20,12 @@ spec:
         - {port: connect}
         - {port: sql}
         - {port: admin}
+    # A pod has those of these names that its stage of nodeLogin needs.
     - ports:
         - {port: brokers}
         - {port: controller}
+        - {port: nodes}
+        - {port: quorum}
       from:
         - podSelector:
             matchLabels:

@@ -10,6 +10,11 @@ nodes: 3
 # Fewer nodes are refused until the ids of those that go stand here. Drain them first: `klamm cluster drain ID --execute`.
 drained: []
 
+# Whether the brokers log in to each other, with a password that is generated in the Secret NAME-nodes. Empty means `required` if the
+# listener CLIENTS has TLS or a login, and `none` if it is open anyway. A running release goes from `none` over `offered` and `used`
+# to `required`, with a rolling restart for each.
+nodeLogin: ""
+
 image: klamm:0.6.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -33,8 +38,8 @@ external:
   nodePort: 30090
   # Annotations of the Services, with {node} for a broker's id or for "bootstrap".
   annotations: {}
-  # Further ports of the bootstrap Service: proxy (the REST proxy) and catalog (the Iceberg catalog). `protocol` does not
-  # protect them: set klamm.http.users, and https in their listeners. With NodePort, they get the two ports before nodePort.
+  # Further ports of the bootstrap Service: proxy (the REST proxy) and catalog (the Iceberg catalog). The chart refuses
+  # them unless the settings give them the login and the TLS that `protocol` has. With NodePort, they get the two ports before nodePort.
   ports: []
 
 networkPolicy:

@@ -3,9 +3,10 @@
 import json
 import subprocess
 
-import broker as brokers
 import pytest
 import rest
+
+import broker as brokers
 from client import eventually
 
 CUSTOMER = rest.record(("id", "long"), ("email", "string"), name="Customer")

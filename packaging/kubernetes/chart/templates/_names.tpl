@@ -23,9 +23,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- /* The first three vote on metadata; with two, both would be needed. */ -}}
 {{- define "klamm.voters" -}}
 {{- $name := include "klamm.fullname" . }}
+{{- $port := (include "klamm.controllerListeners" . | fromJsonArray | first).port }}
 {{- $voters := list }}
 {{- range $node := until (int (min 3 .Values.nodes)) }}
-{{- $voters = append $voters (printf "%d@%s-%d.%s-brokers:9093" $node $name $node $name) }}
+{{- $voters = append $voters (printf "%d@%s-%d.%s-brokers:%v" $node $name $node $name $port) }}
 {{- end }}
 {{- join "," $voters }}
 {{- end }}

@@ -1,4 +1,5 @@
-{{- $name := include "klamm.fullname" . -}}
+{{- $name := include "klamm.fullname" . }}
+{{- $nodeLogin := include "klamm.nodeLogin" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,6 +9,10 @@ metadata:
   annotations:
     # By this, an upgrade finds the StatefulSet under any name.
     klamm/chart: {{ .Chart.Name }}
+  {{- if ne $nodeLogin "none" }}
+    # The restarter generates the password in this Secret.
+    klamm/node-secret: {{ $name }}-nodes
+  {{- end }}
   {{- if include "klamm.isEnlarged" . }}
     # The restarter enlarges the disks to this.
     klamm/disk-size: {{ .Values.storage.size }}
@@ -33,6 +38,9 @@ spec:
         {{- end }}
         # Other settings restart the brokers.
         klamm/settings: {{ toJson .Values.settings | sha256sum | trunc 16 | quote }}
+        {{- if ne $nodeLogin "none" }}
+        klamm/node-login: {{ $nodeLogin }}
+        {{- end }}
         {{- if include "klamm.external" . }}
         klamm/external: {{ omit .Values.external "annotations" "ports" | toJson | sha256sum | trunc 16 | quote }}
         {{- end }}
@@ -65,7 +73,7 @@ spec:
             - /etc/klamm/settings/$(POD_NAME).properties
             {{- if not (include "klamm.external" .) }}
             {{- $host := printf "$(POD_NAME).%s-brokers.$(POD_NAMESPACE).svc" $name }}
-            - --override=advertised.listeners=CLIENTS://{{ $host }}:9092{{ if gt (int .Values.nodes) 1 }},BROKERS://{{ $host }}:9091{{ end }}
+            - --override=advertised.listeners={{ include "klamm.advertised" (list . $host) }}
             {{- end }}
           env:
             - name: POD_NAME
@@ -79,6 +87,10 @@ spec:
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
             {{- end }}
+            {{- if ne $nodeLogin "none" }}
+            - name: NODE_PASSWORD
+              valueFrom: {secretKeyRef: {name: {{ $name }}-nodes, key: password}}
+            {{- end }}
           # Settings that are secret, as variables: KAFKA_KLAMM_USERS is klamm.users.
           envFrom:
             - secretRef: {name: {{ $name }}, optional: true}
@@ -87,9 +99,8 @@ spec:
             {{- end }}
           ports:
             - {name: kafka, containerPort: 9092}
-            {{- if gt (int .Values.nodes) 1 }}
-            - {name: brokers, containerPort: 9091}
-            - {name: controller, containerPort: 9093}
+            {{- range include "klamm.innerListeners" . | fromJsonArray }}
+            - {name: {{ lower .name }}, containerPort: {{ .port }}}
             {{- end }}
             {{- if include "klamm.external" . }}
             - {name: external, containerPort: 9094}

@@ -41,6 +41,21 @@
 {{- fail (printf "nodes=%d removes broker %d, with the records that only it has. Keep nodes=%d, or run `klamm cluster drain %d --execute` and then list the broker in `drained`" $nodes $node $before $node) }}
 {{- end }}
 {{- end }}
+{{- if and $running $running.spec.replicas }}
+{{- $stages := list "none" "offered" "used" "required" }}
+{{- $numbers := dict "none" 0 "offered" 1 "used" 2 "required" 3 }}
+{{- $present := dig "metadata" "annotations" "klamm/node-login" "none" $running.spec.template }}
+{{- $steps := sub (get $numbers (include "klamm.nodeLogin" .)) (get $numbers $present) }}
+{{- if or (gt $steps 1) (lt $steps -1) }}
+{{- $next := index $stages (add (get $numbers $present) (gt $steps 0 | ternary 1 -1)) }}
+{{- fail (printf "nodeLogin: the brokers run with %s, and would not reach those that restart with %s. Upgrade with nodeLogin=%s first, or keep nodeLogin=%s" $present (include "klamm.nodeLogin" .) $next $present) }}
+{{- end }}
+{{- $isObserved := eq (dig "status" "observedGeneration" 0 $running | int) (int $running.metadata.generation) }}
+{{- $isUpdated := eq (dig "status" "updatedReplicas" 0 $running | int) (int $running.spec.replicas) }}
+{{- if and (eq $steps 1) (ne $present "none") (not (and $isObserved $isUpdated)) }}
+{{- fail (printf "nodeLogin: not all brokers have restarted with %s yet. Wait for them: `kubectl logs -f deployment/%s-restarter`" $present $name) }}
+{{- end }}
+{{- end }}
 {{- if $running }}
 {{- $class := dig "storageClassName" "" (first $running.spec.volumeClaimTemplates).spec }}
 {{- if ne $class (default "" .Values.storage.class) }}
@@ -56,6 +71,21 @@
 {{- end }}
 {{- if and (dig "external" "ports" list .Values.AsMap) (not (include "klamm.external" .)) }}
 {{- fail "external.ports: there is no Service for outside clients without external.type" }}
+{{- end }}
+{{- /* An HTTP port admits a client without a login wherever a Kafka listener does, and that for clients inside has the same address. */}}
+{{- if and (dig "external" "ports" list .Values.AsMap) (ne .Values.external.protocol "PLAINTEXT") }}
+{{- $settings := default dict .Values.settings }}
+{{- $clients := include "klamm.clientProtocol" . }}
+{{- $hasLogin := or (hasPrefix "SASL_" $clients) (get $settings "klamm.http.users") (eq (get $settings "klamm.http.acls" | toString | lower) "true") }}
+{{- if not $hasLogin }}
+{{- fail (printf "external.ports: outside clients would need no login there, although external.protocol is %s. Under settings, give CLIENTS a protocol with SASL in listener.security.protocol.map, or set klamm.http.acls or klamm.http.users. To open the cluster to everybody, set external.protocol=PLAINTEXT" .Values.external.protocol) }}
+{{- end }}
+{{- range include "klamm.httpPorts" . | fromJsonArray }}
+{{- $setting := printf "klamm.%s.listeners" (eq .name "catalog" | ternary "table" .name) }}
+{{- if and (has .name $.Values.external.ports) (hasSuffix "SSL" $.Values.external.protocol) (ne .scheme "HTTPS") }}
+{{- fail (printf "external.ports: outside clients would send their passwords to the %s without TLS. Under settings, set %s=https://:%s and klamm.http.keystore.location" .name $setting .port) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- range $key, $_ := .Values.podLabels }}
 {{- if hasKey (include "klamm.labels" $ | fromYaml) $key }}

@@ -13,8 +13,19 @@ spec:
   selector:
     matchLabels:
       {{- include "klamm.labels" . | nindent 6 }}
+{{- end }}
+{{- if ne (include "klamm.nodeLogin" .) "none" }}
 ---
-# Whoever reaches the ports between the brokers can change everything: brokers alone do.
+# The password with which the brokers log in to each other. It is not part of this manifest, so no upgrade replaces it.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-nodes
+  labels:
+    {{- include "klamm.labels" . | nindent 4 }}
+{{- end }}
+---
+# Other pods reach only the ports that are named here. The ports between the brokers give all rights, so only brokers reach them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -35,11 +46,15 @@ spec:
         {{- range uniq $ports }}
         - {port: {{ . }}}
         {{- end }}
+    {{- if gt (int .Values.nodes) 1 }}
+    # A pod has those of these names that its stage of nodeLogin needs.
     - ports:
         - {port: brokers}
         - {port: controller}
+        - {port: nodes}
+        - {port: quorum}
       from:
         - podSelector:
             matchLabels:
               {{- include "klamm.labels" . | nindent 14 }}
-{{- end }}
+    {{- end }}

@@ -77,6 +77,12 @@ rules:
     resources: [poddisruptionbudgets/status]
     resourceNames: [{{ $name }}]
     verbs: [patch]
+  {{- if ne (include "klamm.nodeLogin" .) "none" }}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $name }}-nodes]
+    verbs: [get, patch]
+  {{- end }}
   {{- if include "klamm.isEnlarged" . }}
   - apiGroups: [""]
     resources: [persistentvolumeclaims]

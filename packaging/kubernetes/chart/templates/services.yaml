@@ -32,7 +32,6 @@ spec:
     {{- include "klamm.labels" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}
-    {{- if gt (int .Values.nodes) 1 }}
-    - {name: brokers, port: 9091, targetPort: brokers}
-    - {name: controller, port: 9093, targetPort: controller}
+    {{- range include "klamm.innerListeners" . | fromJsonArray }}
+    - {name: {{ lower .name }}, port: {{ .port }}, targetPort: {{ lower .name }}}
     {{- end }}
