@@ -34,6 +34,7 @@ SCRIPTS = {
     "prometheus": ["packaging/prometheus/test", BINARY],
     "chaos": ["tests/chaos", "--nodes", "5", "--seconds", "600"],
     "kubernetes": ["packaging/kubernetes/test", BINARY],
+    "kubernetes-long": ["packaging/kubernetes/test", BINARY, "--long"],
     "kubernetes-pods": ["packaging/kubernetes/test_pods", BINARY],
     "kubernetes-pods-long": ["packaging/kubernetes/test_pods_long", BINARY],
     "kubernetes-pods-logins": ["packaging/kubernetes/test_pods_logins", BINARY],
@@ -79,7 +80,7 @@ RELEASE = {
     "chaos": ["chaos"],
     "kubernetes": [
         *("kubernetes-scaling", "kubernetes-strimzi", "kubernetes-resources", "kubernetes-autoscaling", "kubernetes-handover"),
-        *("kubernetes-pods", "kubernetes-pods-long", "kubernetes-pods-logins", "kubernetes-pods-scaling"),
+        *("kubernetes-long", "kubernetes-pods", "kubernetes-pods-long", "kubernetes-pods-logins", "kubernetes-pods-scaling"),
     ],
     "upgrade": ["kubernetes-pods-upgrade"],
     "dashboards": ["cluster:test_dashboards.py"],
