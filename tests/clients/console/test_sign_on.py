@@ -156,6 +156,7 @@ def site(authority):
     provider_port, proxy_port, controller_port, *admin_ports = (quiet_port() for _ in range(5))
     url = f"https://127.0.0.1:{proxy_port}"
     client = {"client_id": "console", "client_secret": SECRET, "redirect_uris": [f"{url}/sign-on/callback"]}
+    client["grant_types"] = ["authorization_code", "refresh_token"]
     with ExitStack() as stack:
         stack.enter_context(provider(authority, provider_port, client, {"port": proxy_port, "targets": admin_ports}))
         nodes = []
@@ -261,6 +262,18 @@ def test_a_faulty_token_gives_no_session_and_the_log_says_why(site, account, cod
     eventually(lambda: reason in site.log(), reason)
 
 
+def test_a_session_outlasts_its_first_token_on_every_broker(site):
+    visitor, expired_by = site.visitor().sign_in("brief"), time.time() + 5
+
+    def has_outlasted():
+        is_late = time.time() > expired_by
+        assert [visitor.user(node.url) for node in site.nodes] == ["brief", "brief"]
+        return is_late
+
+    eventually(has_outlasted, "the first token expires")
+    assert visitor.send("/api/v1/session", "DELETE").status == 200
+
+
 def test_a_code_needs_its_own_state_browser_and_verifier_and_works_once(site):
     ann, other = site.visitor(), site.visitor()
     callback, of_other = ann.callback("ann"), other.callback("bob")
@@ -352,6 +365,8 @@ def test_a_broker_starts_while_its_provider_is_down_and_a_session_ends_with_its_
         "klamm.admin.listeners": url,
         "klamm.console.session.key": "0123456789abcdef" * 2,
         "klamm.console.oidc.name.claim": "email",
+        "klamm.console.oidc.claim.check": "'shop' in @.groups",
+        "klamm.oauthbearer.addresses.verified": "true",
     }
     client = {"client_id": "console", "token_endpoint_auth_method": "none", "redirect_uris": [f"{url}/sign-on/callback"]}
     with started(**own) as console:

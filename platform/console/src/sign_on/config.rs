@@ -12,6 +12,8 @@ const CONSOLE_URL: &str = "klamm.console.url";
 const SESSION_KEY: &str = "klamm.console.session.key";
 const MAX_AGE: &str = "klamm.console.session.max.age.ms";
 
+const GOOGLE: &str = "https://accounts.google.com";
+
 /// The shortest [`SESSION_KEY`]. A reader of the sessions' topic can try keys without any limit.
 pub(super) const SESSION_KEY_BYTES_MIN: usize = 32;
 
@@ -129,11 +131,25 @@ impl SignOnConfig {
             )?,
             ..JwtRules::default()
         });
-        user_rules.groups_are_optional =
-            set("klamm.oauthbearer.groups.optional").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let is_on = |name: &'static str| set(name).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        user_rules.groups_are_optional = is_on("klamm.oauthbearer.groups.optional");
+        user_rules.addresses_are_verified = is_on("klamm.oauthbearer.addresses.verified");
         let check = set(CLAIM_CHECK).or_else(|| set("klamm.oauthbearer.claim.check"));
         let check = check.map(ClaimCheck::parse).transpose();
         user_rules.claim_check = check.map_err(|error| format!("{CLAIM_CHECK}: {error}"))?;
+        if user_rules.claim_check.is_none() {
+            if issuer.trim_end_matches('/') == GOOGLE {
+                return Err(format!(
+                    "{ISSUER}: Google signs in accounts of any domain, so require yours, as in {CLAIM_CHECK}=@.hd == 'example.com'"
+                ));
+            }
+            if set("authorizer.class.name").is_none() || is_on("allow.everyone.if.no.acl.found") {
+                return Err(format!(
+                    "{ISSUER} would let every user of the provider change everything. Set authorizer.class.name without \
+                     allow.everyone.if.no.acl.found, or say who may sign in, as in {CLAIM_CHECK}='ops' in @.groups"
+                ));
+            }
+        }
         let scopes = set("klamm.console.oidc.scopes")
             .unwrap_or_default()
             .split([',', ' ']);

@@ -119,12 +119,14 @@ impl ProviderMetadata {
 
     /// The requirements for an ID token. [`user_of`] reads the name and the groups, which the token may lack.
     pub(super) fn token_rules(&self, config: &SignOnConfig) -> TokenRules {
-        TokenRules::new(JwtRules {
+        let mut rules = TokenRules::new(JwtRules {
             issuers: vec![self.issuer.clone()],
             audiences: vec![config.client_id.clone()],
             groups_claim: String::new(),
             ..JwtRules::default()
-        })
+        });
+        rules.addresses_are_verified = true;
+        rules
     }
 }
 
@@ -229,7 +231,8 @@ pub(super) fn user_of(claims: &Claims, config: &SignOnConfig) -> Result<TokenUse
 pub(super) fn is_complete(claims: &Claims, config: &SignOnConfig) -> bool {
     let mut rules = config.user_rules.clone();
     rules.groups_are_optional = false;
-    rules.identify(claims).is_ok_and(|user| user.has_all_groups) && !rules.lacks_verification(claims)
+    rules.addresses_are_verified = false;
+    rules.identify(claims).is_ok_and(|user| user.has_all_groups)
 }
 
 /// Adds the claims from the UserInfo endpoint that an ID token lacks.

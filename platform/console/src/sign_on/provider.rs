@@ -12,10 +12,13 @@ use tokio::sync::OnceCell;
 
 use super::config::SignOnConfig;
 use super::flow::{self, ProviderMetadata, SignInAttempt, SignInError};
-use super::sessions::SignOnSession;
+use super::sessions::{ProviderGrant, SignOnSession};
 
-/// The longest ID token that a session keeps. A longer one would not fit into the URL for signing out.
+/// The longest token that a session keeps. A longer ID token would not fit into the URL for signing out.
 const KEPT_TOKEN_BYTES_MAX: usize = 16 << 10;
+
+/// How long a renewal counts if the provider does not say.
+const USUAL_LIFETIME_MS: i64 = 300_000;
 
 pub(super) struct OpenIdProvider {
     config: Arc<SignOnConfig>,
@@ -79,14 +82,67 @@ impl OpenIdProvider {
         attempt: &SignInAttempt,
         code: &str,
     ) -> Result<SignOnSession, SignInError> {
+        let redirect_uri = self.config.redirect_uri();
+        let verifier = attempt.verifier();
+        let fields = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", redirect_uri.as_str()),
+            ("code_verifier", verifier.reveal()),
+        ];
+        let tokens = self.request_tokens(fields).await?;
+        self.session_of(&tokens, Some(attempt), None).await
+    }
+
+    /// Exchanges a refresh token for the session with a new grant, and with the user's present groups.
+    pub(super) async fn refresh(
+        &self,
+        session: &SignOnSession,
+        refresh_token: &str,
+    ) -> Result<SignOnSession, SignInError> {
+        let fields = vec![("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
+        let tokens = self.request_tokens(fields).await?;
+        // The provider may leave out a new ID token, and a new refresh token (OpenID Connect Core, 12.2).
+        if !tokens["id_token"].is_string() {
+            let seconds = tokens["expires_in"]
+                .as_u64()
+                .and_then(|seconds| u32::try_from(seconds).ok());
+            let expires_ms =
+                unix_ms() + seconds.map_or(USUAL_LIFETIME_MS, |seconds| i64::from(seconds) * 1000);
+            return Ok(SignOnSession {
+                grant: Some(grant(&tokens, expires_ms, Some(refresh_token))),
+                ..session.clone()
+            });
+        }
+        let renewed = self.session_of(&tokens, None, Some(refresh_token)).await?;
+        if renewed.user != session.user {
+            return Err(SignInError::Token("the user's name has changed".to_owned()));
+        }
+        Ok(SignOnSession {
+            id: session.id.clone(),
+            began_ms: session.began_ms,
+            expires_ms: session.expires_ms,
+            ..renewed
+        })
+    }
+
+    /// The session that a response of the token endpoint describes.
+    async fn session_of(
+        &self,
+        tokens: &Value,
+        attempt: Option<&SignInAttempt>,
+        earlier_refresh_token: Option<&str>,
+    ) -> Result<SignOnSession, SignInError> {
         let ProviderDiscovery { metadata, keys } = self.discover().await?;
-        let tokens = self.request_tokens(metadata, attempt, code).await?;
         let id_token = tokens["id_token"].as_str();
         let id_token =
             id_token.ok_or_else(|| SignInError::Token("the provider has sent no ID token".to_owned()))?;
         let rules = metadata.token_rules(&self.config);
-        let mut claims = keys.verify(id_token, &rules, unix_ms()).await?.all().clone();
-        attempt.check_token(&claims, &self.config)?;
+        let verified = keys.verify(id_token, &rules, unix_ms()).await?;
+        let mut claims = verified.all().clone();
+        if let Some(attempt) = attempt {
+            attempt.check_token(&claims, &self.config)?;
+        }
         // Many providers leave names and groups out of the ID token when they also issue an access token.
         if !flow::is_complete(&claims, &self.config)
             && let Some(url) = &metadata.user_info_url
@@ -98,31 +154,22 @@ impl OpenIdProvider {
             let user_info = user_info.map_err(|error| failure(&error, "UserInfo"))?;
             flow::add_user_info(&mut claims, user_info)?;
         }
-        let user = flow::user_of(&claims, &self.config)?;
+        let mut user = flow::user_of(&claims, &self.config)?;
+        // A renewal compares the groups, whose order has no meaning.
+        user.groups.sort();
         Ok(SignOnSession {
             user: user.name,
             groups: user.groups,
             lacks_groups: !user.has_all_groups,
             id_token: (id_token.len() <= KEPT_TOKEN_BYTES_MAX).then(|| id_token.to_owned()),
+            grant: Some(grant(tokens, verified.claims.expires_ms, earlier_refresh_token)),
             ..SignOnSession::default()
         })
     }
 
-    async fn request_tokens(
-        &self,
-        metadata: &ProviderMetadata,
-        attempt: &SignInAttempt,
-        code: &str,
-    ) -> Result<Value, SignInError> {
+    async fn request_tokens<'a>(&'a self, mut fields: Vec<(&'a str, &'a str)>) -> Result<Value, SignInError> {
+        let metadata = &self.discover().await?.metadata;
         let config = &self.config;
-        let redirect_uri = config.redirect_uri();
-        let verifier = attempt.verifier();
-        let mut fields = vec![
-            ("grant_type", "authorization_code"),
-            ("code", code),
-            ("redirect_uri", redirect_uri.as_str()),
-            ("code_verifier", verifier.reveal()),
-        ];
         let in_header = config
             .client_secret
             .clone()
@@ -143,6 +190,12 @@ impl OpenIdProvider {
             .await;
         response.map_err(|error| failure(&error, "token"))
     }
+}
+
+fn grant(tokens: &Value, expires_ms: i64, earlier_refresh_token: Option<&str>) -> ProviderGrant {
+    let refresh_token = tokens["refresh_token"].as_str().or(earlier_refresh_token);
+    let refresh_token = refresh_token.filter(|token| token.len() <= KEPT_TOKEN_BYTES_MAX);
+    ProviderGrant::new(unix_ms(), expires_ms, refresh_token)
 }
 
 fn failure(error: &ProviderError, endpoint: &str) -> SignInError {

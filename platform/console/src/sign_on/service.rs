@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use klamm_client::Options;
 use klamm_http::{Account, BrokerAuth, SessionAuth, SessionFuture, audit};
+use klamm_security::jwt::JwtError;
 use klamm_security::{Identity, Secret};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,8 +23,9 @@ use tokio::time::{sleep, timeout};
 use super::config::{CALLBACK_PATH, SESSION_KEY_BYTES_MIN, SignOnConfig};
 use super::flow::{self, SignInAttempt, SignInError};
 use super::provider::OpenIdProvider;
+use super::renewal::SessionRenewer;
 use super::session_log::SessionLog;
-use super::sessions::RecordCipher;
+use super::sessions::{RecordCipher, SignOnSession};
 use crate::request::peer;
 use crate::{cookies, files};
 
@@ -56,8 +58,9 @@ pub struct SignOn(Arc<SignOnState>);
 
 struct SignOnState {
     config: Arc<SignOnConfig>,
-    provider: OpenIdProvider,
+    provider: Arc<OpenIdProvider>,
     sessions: Arc<SessionLog>,
+    renewer: Arc<SessionRenewer>,
     brokers: Arc<dyn BrokerAuth>,
     exchange_permits: Semaphore,
     session_cookie: String,
@@ -86,9 +89,12 @@ impl SignOn {
                 "console: the client's secret is short, so a reader of the sessions' topic could guess it: set klamm.console.session.key"
             );
         }
+        let provider = Arc::new(OpenIdProvider::new(Arc::clone(&config)));
+        let sessions = SessionLog::new(RecordCipher::new(&config), config.max_age_ms, options);
         let state = Arc::new(SignOnState {
-            provider: OpenIdProvider::new(Arc::clone(&config)),
-            sessions: SessionLog::new(RecordCipher::new(&config), config.max_age_ms, options),
+            renewer: SessionRenewer::new(Arc::clone(&provider), Arc::clone(&sessions)),
+            provider,
+            sessions,
             brokers,
             exchange_permits: Semaphore::new(EXCHANGES_MAX),
             session_cookie: config.cookie_name("session"),
@@ -179,6 +185,9 @@ impl SignOn {
         let permit = permit.map_err(|_| SignInError::Busy)?;
         let mut session = self.0.provider.redeem(attempt, code).await?;
         drop(permit);
+        if self.0.brokers.is_reserved_name(&session.user) {
+            return Err(JwtError::ReservedName(session.user).into());
+        }
         let secret = random_secret();
         let name = session.user.clone();
         session.id = flow::sha256(secret.reveal());
@@ -209,14 +218,21 @@ impl SessionAuth for SignOn {
             let id = self
                 .session_id(&head.headers)
                 .filter(|_| !is_same_for_all(head))?;
-            let session = self.0.sessions.find(&id).await?;
+            let session = self.0.renewer.find(&id).await?;
+            if self.0.brokers.is_reserved_name(&session.user) {
+                return None;
+            }
             let mut identity = Identity::member(&session.user, &session.groups);
             if session.lacks_groups {
                 identity = identity.with_unknown_groups();
             }
             let account = Account::new(&self.0.brokers, identity, from);
-            let sessions = Arc::clone(&self.0.sessions);
-            Some(account.in_session(move || sessions.cached(&id).is_some()))
+            let renewer = Arc::clone(&self.0.renewer);
+            // A stream must not keep the rights of a group that a renewal has taken away.
+            let has_same_groups = move |latest: Arc<SignOnSession>| {
+                latest.lacks_groups == session.lacks_groups && latest.groups == session.groups
+            };
+            Some(account.in_session(move || renewer.cached(&id).is_some_and(&has_same_groups)))
         })
     }
 

@@ -116,6 +116,11 @@ impl SessionLog {
         true
     }
 
+    /// Replaces a session with its renewal, unless it has ended meanwhile.
+    pub(super) async fn renew(self: &Arc<Self>, session: SignOnSession) {
+        self.publish(SessionRecord::Session(session)).await;
+    }
+
     pub(super) async fn end(self: &Arc<Self>, id: &str) {
         let record = lock(&self.table).end(id, unix_ms());
         if let Some(record) = record {

@@ -44,12 +44,52 @@ pub(crate) struct SignOnSession {
     pub began_ms: i64,
     pub expires_ms: i64,
     pub has_ended: bool,
+    /// `None` for a session that began with a password.
+    #[serde(default)]
+    pub grant: Option<ProviderGrant>,
+}
+
+impl SignOnSession {
+    /// Whether the identity provider, if the session has one, still vouches for the user.
+    pub(super) fn is_granted(&self, now_ms: i64) -> bool {
+        self.grant.as_ref().is_none_or(|grant| now_ms < grant.expires_ms)
+    }
+
+    /// The refresh token, if it is time to use it.
+    pub(super) fn due_refresh_token(&self, now_ms: i64) -> Option<&str> {
+        let grant = self.grant.as_ref().filter(|grant| now_ms >= grant.renew_at_ms)?;
+        grant.refresh_token.as_deref()
+    }
+
+    /// It grows with each renewal.
+    fn granted_until_ms(&self) -> Option<i64> {
+        self.grant.as_ref().map(|grant| grant.expires_ms)
+    }
+}
+
+/// The lifetime of the identity provider's latest token for a session. A user who is disabled there gets no further one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProviderGrant {
+    expires_ms: i64,
+    renew_at_ms: i64,
+    refresh_token: Option<String>,
+}
+
+impl ProviderGrant {
+    /// The last quarter of the lifetime is left for the renewal.
+    pub(super) fn new(now_ms: i64, expires_ms: i64, refresh_token: Option<&str>) -> ProviderGrant {
+        ProviderGrant {
+            expires_ms,
+            renew_at_ms: expires_ms - (expires_ms - now_ms).max(0) / 4,
+            refresh_token: refresh_token.map(str::to_owned),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum SessionRecord {
-    /// A session has begun or ended.
+    /// A session has begun, was renewed, or has ended.
     Session(SignOnSession),
     /// All sessions that a user has begun up to this time have ended.
     UserEnded { user: String, up_to_ms: i64 },
@@ -79,7 +119,7 @@ impl SessionTable {
         }
     }
 
-    /// A session, unless it has ended or expired.
+    /// A session, unless it has ended or expired. Its grant may need a renewal.
     pub(super) fn find(&self, id: &str, now_ms: i64) -> Option<&Arc<SignOnSession>> {
         self.sessions
             .get(id)
@@ -102,9 +142,11 @@ impl SessionTable {
     pub(super) fn begin(&self, new: SignOnSession, now_ms: i64) -> Option<SessionRecord> {
         // The clock of the node that has ended the user's sessions may be ahead.
         let ended_up_to_ms = self.users.get(&new.user).map_or(0, |user| user.ended_up_to_ms);
+        let last_grant = new.grant.as_ref().filter(|grant| grant.refresh_token.is_none());
+        let granted_until_ms = last_grant.map_or(i64::MAX, |grant| grant.expires_ms);
         let session = SignOnSession {
             began_ms: now_ms.max(ended_up_to_ms + 1),
-            expires_ms: now_ms + self.max_age_ms,
+            expires_ms: granted_until_ms.min(now_ms + self.max_age_ms),
             ..new
         };
         (self.sessions.len() < SESSIONS_MAX).then_some(SessionRecord::Session(session))
@@ -116,6 +158,7 @@ impl SessionTable {
         Some(SessionRecord::Session(SignOnSession {
             groups: Vec::new(),
             id_token: None,
+            grant: None,
             // Another node may have a greater longest age, now or later.
             expires_ms: session.began_ms + AGE_MS_MAX,
             has_ended: true,
@@ -155,11 +198,10 @@ impl SessionTable {
 
     fn insert(&mut self, mut session: SignOnSession, now_ms: i64) {
         session.expires_ms = session.expires_ms.min(session.began_ms + self.max_age_ms);
-        let has_ended = self
-            .sessions
-            .get(&session.id)
-            .is_some_and(|known| known.has_ended);
-        if has_ended || session.expires_ms <= now_ms {
+        let is_outdated = self.sessions.get(&session.id).is_some_and(|known| {
+            known.has_ended || (!session.has_ended && session.granted_until_ms() < known.granted_until_ms())
+        });
+        if is_outdated || session.expires_ms <= now_ms {
             return;
         }
         let name = session.user.clone();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::config::SignOnConfig;
 use super::flow::{self, Claims, ProviderMetadata, SignInAttempt, SignInError};
-use super::sessions::{RecordCipher, SessionRecord, SessionTable, SignOnSession};
+use super::sessions::{ProviderGrant, RecordCipher, SessionRecord, SessionTable, SignOnSession};
 
 const ISSUER: &str = "https://id.example/shop";
 const HOUR_MS: i64 = 3_600_000;
@@ -20,6 +20,7 @@ fn read(changes: &[(&str, &str)]) -> Result<Option<SignOnConfig>, String> {
         ("oidc.client.id", "console"),
         ("oidc.client.secret", "secret"),
         ("session.max.age.ms", "3600000"),
+        ("authorizer.class.name", "StandardAuthorizer"),
     ];
     let settings: BTreeMap<&str, &str> = usual.iter().chain(changes).copied().collect();
     SignOnConfig::read(|name| settings.get(name.trim_start_matches("klamm.console.")).copied())
@@ -56,6 +57,9 @@ fn a_missing_or_invalid_setting_is_named() {
         (("oidc.client.secret", ""), "session.key"),
         (("session.key", "short"), "session.key"),
         (("oidc.claim.check", "@.hd =="), "oidc.claim.check"),
+        (("authorizer.class.name", ""), "oidc.claim.check"),
+        (("allow.everyone.if.no.acl.found", "true"), "oidc.claim.check"),
+        (("oidc.issuer", "https://accounts.google.com"), "oidc.claim.check"),
     ] {
         let problem = read(&[change]).unwrap_err();
         assert!(problem.contains(named), "{change:?}: {problem}");
@@ -167,10 +171,12 @@ fn a_user_needs_a_verified_address_and_all_groups() {
     let config = config(&[("oidc.name.claim", "email")]);
     let user = |token: Value| flow::user_of(&claims(token), &config);
     assert_eq!(
-        user(json!({ "email": "a@b", "groups": ["ops"] })).unwrap().groups,
+        user(json!({ "email": "a@b", "email_verified": true, "groups": ["ops"] }))
+            .unwrap()
+            .groups,
         ["ops"]
     );
-    for unverified in [json!(false), json!("false")] {
+    for unverified in [json!(false), json!("false"), Value::Null] {
         assert!(user(json!({ "email": "a@b", "email_verified": unverified })).is_err());
     }
     let overage = json!({ "email": "a@b", "_claim_names": { "groups": "src1" } });
@@ -182,7 +188,7 @@ fn the_spelling_of_a_claim_changes_no_check() {
     for (email, groups) in [("$.email", "$.groups"), ("['email']", "$['groups']")] {
         let config = config(&[("oidc.name.claim", email), ("oidc.groups.claim", groups)]);
         let user = |token: Value| flow::user_of(&claims(token), &config);
-        assert!(user(json!({ "email": "a@b" })).is_ok());
+        assert!(user(json!({ "email": "a@b", "email_verified": true })).is_ok());
         assert!(user(json!({ "email": "a@b", "email_verified": false })).is_err());
         let overage = json!({ "email": "a@b", "_claim_names": { "groups": "src1" } });
         assert_eq!(user(overage), Err(SignInError::TooManyGroups));
@@ -213,7 +219,7 @@ fn user_info_says_whether_the_address_of_the_token_is_verified() {
 #[test]
 fn a_claim_can_be_required_as_at_the_listeners() {
     for setting in ["oidc.claim.check", "klamm.oauthbearer.claim.check"] {
-        let config = config(&[(setting, "@.hd == 'shop.example'")]);
+        let config = config(&[(setting, "@.hd == 'shop.example'"), ("authorizer.class.name", "")]);
         let signs_in = |token: Value| flow::user_of(&claims(token), &config).is_ok();
         assert!(signs_in(json!({ "sub": "1", "hd": "shop.example" })));
         assert!(!signs_in(json!({ "sub": "1", "hd": "other.example" })));
@@ -263,6 +269,29 @@ fn a_session_has_a_longest_age_which_a_lower_setting_shortens() {
         table.expire(expires_ms);
         assert!(table.is_empty());
     }
+}
+
+#[test]
+fn a_session_lasts_as_long_as_its_latest_grant() {
+    let session = |id: &str, expires_ms, refresh_token| SignOnSession {
+        id: id.to_owned(),
+        grant: Some(ProviderGrant::new(1000, expires_ms, refresh_token)),
+        ..SignOnSession::default()
+    };
+    let mut table = SessionTable::new(HOUR_MS);
+    let last = table.begin(session("last", 5000, None), 1000).unwrap();
+    let first = table.begin(session("a", 5000, Some("one")), 1000).unwrap();
+    let renewed = table.begin(session("a", 9000, Some("two")), 1000).unwrap();
+    for record in [last, first.clone(), renewed, first] {
+        table.apply(record, 1000);
+    }
+    assert!(table.find("last", 4999).is_some() && table.find("last", 5000).is_none());
+    let found = table.find("a", 9000).unwrap();
+    assert!(found.is_granted(8999) && !found.is_granted(9000));
+    assert_eq!(
+        [6999, 7000].map(|now_ms| found.due_refresh_token(now_ms)),
+        [None, Some("two")]
+    );
 }
 
 #[test]

@@ -204,6 +204,7 @@ fn with_single_sign_on_the_service_leads_to_the_console() {
     let config = json!({
         "klamm.console.oidc.issuer": "https://id",
         "klamm.console.oidc.client.id": "console",
+        "klamm.console.oidc.claim.check": "@.groups",
         "klamm.console.url": "https://klamm.example",
         "klamm.admin.listeners": "https://:9443",
     });

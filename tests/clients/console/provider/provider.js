@@ -22,6 +22,10 @@ const FAULTS = {
   overage: { _claim_names: { groups: "src1" } },
   // Not a fault: it shows that the others are refused for their claims, and it has groups in the token, as with Entra ID.
   "groups-in-token": { groups: users.many },
+  // No fault either: its tokens expire soon.
+  get brief() {
+    return { exp: Date.now() / 1000 + 4 };
+  },
 };
 
 function withFault(token) {
@@ -41,6 +45,7 @@ async function startProvider() {
     clients,
     jwks: { keys: [key.export({ format: "jwk" })] },
     cookies: { keys: ["only for tests"] },
+    issueRefreshToken: (_, client) => client.grantTypeAllowed("refresh_token"),
     pkce: { required: () => true },
     // The provider gives these only at its UserInfo endpoint.
     claims: { openid: ["sub"], profile: ["groups"], email: ["email"] },
