@@ -14,6 +14,7 @@ use klamm_client::Options;
 use klamm_consensus::standby::{generation, is_standby, link, pending_probe};
 use klamm_http::{ListWork, PlatformService};
 use klamm_protocol::Str;
+use klamm_storage::sys::{Fs, RealFs};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tower::ServiceExt;
@@ -297,6 +298,6 @@ fn keep_only(dir: &Path, generation: u64) -> std::io::Result<()> {
     if dir.exists() {
         std::fs::remove_dir_all(dir)?;
     }
-    std::fs::create_dir_all(dir)?;
+    RealFs.create_dir(dir)?;
     std::fs::write(file, generation)
 }

@@ -90,7 +90,7 @@ pub trait Fs: Send + Sync {
         Ok(entries.map(|entry| (entry.name, entry.is_dir)).collect())
     }
 
-    /// Creates a directory and its parents; does nothing if it exists.
+    /// Creates a directory and its parents, closed to other users; does nothing if it exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Gives a file or a directory another name; a file that has that name is replaced at once.

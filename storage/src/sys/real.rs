@@ -8,7 +8,7 @@ use std::io;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, UNIX_EPOCH};
@@ -23,6 +23,9 @@ pub(crate) use self::mapping::COPY_MAX;
 pub use self::mapping::MappedFile;
 use self::mapping::Mappings;
 use super::{DirEntry, File, FileLock, Fs, Mode, MountIdentity, Space, mount_identity, os, sync_error};
+
+/// The setgid bit in the mode of a directory.
+const SETGID: u32 = 0o2000;
 
 /// Linux takes at most this many parts in one `pwritev`.
 const PARTS_MAX: usize = 1024;
@@ -111,7 +114,11 @@ impl Fs for RealFs {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(path)
+        // An operator shares a directory with a group by its setgid bit, as Kubernetes' `fsGroup` does.
+        let parent = path.ancestors().find_map(|above| std::fs::metadata(above).ok());
+        let is_shared = parent.is_some_and(|parent| parent.mode() & SETGID != 0);
+        let mode = if is_shared { 0o770 } else { 0o700 };
+        std::fs::DirBuilder::new().recursive(true).mode(mode).create(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -87,7 +88,10 @@ impl StateDir {
     }
 
     fn lock(&self) -> io::Result<LockedDir> {
-        std::fs::create_dir_all(&self.path)?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.path)?;
         let mut file = File::options()
             .read(true)
             .append(true)

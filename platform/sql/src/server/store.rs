@@ -13,6 +13,7 @@
 //! the file is lost, the store merely seems older.
 
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -116,7 +117,10 @@ impl PersistentStore {
     }
 
     fn read(path: PathBuf, caches: &StoreCaches, empty: &Checkpoint) -> lsm_tree::Result<PersistentStore> {
-        std::fs::create_dir_all(&path)?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&path)?;
         let sequence = SequenceNumberCounter::default();
         // Indexes and filters are read in parts through the cache, so that memory does not grow with the state.
         let tree = Config::new(&path, sequence.clone(), SequenceNumberCounter::default())
