@@ -168,6 +168,33 @@ impl Admin {
         }
     }
 
+    /// Whether the cluster has an authorizer. The user needs no right for this, as only an authorizer denies a request.
+    ///
+    /// # Errors
+    /// If the cluster does not respond, or refuses the request for another reason.
+    pub async fn has_authorizer(&self) -> Result<bool, Error> {
+        let request = DescribeAclsRequest {
+            resource_type_filter: ResourceType::Cluster as i8,
+            pattern_type_filter: ANY,
+            operation: Operation::ClusterAction as i8,
+            permission_type: ANY,
+            resource_name_filter: None,
+            principal_filter: None,
+            host_filter: None,
+        };
+        let response = self.cluster.call_any(&request).await?;
+        match response.error_code {
+            klamm_protocol::ErrorCode::SECURITY_DISABLED => Ok(false),
+            klamm_protocol::ErrorCode::CLUSTER_AUTHORIZATION_FAILED => Ok(true),
+            code => Error::check(
+                || "listing ACLs".to_owned(),
+                code,
+                response.error_message.as_ref(),
+            )
+            .map(|()| true),
+        }
+    }
+
     /// All access rules.
     ///
     /// # Errors

@@ -24,6 +24,9 @@ pub struct LinkDefinition {
     /// The topics that neither cluster copies: names, or prefixes with a `*`.
     #[serde(default)]
     pub excluded_topics: Vec<String>,
+    /// Whether a cluster without an authorizer may copy one that has an authorizer.
+    #[serde(default)]
+    pub accepts_missing_acls: bool,
 }
 
 /// How the brokers of one cluster reach another.
@@ -44,6 +47,7 @@ impl LinkDefinition {
             own,
             peer,
             excluded_topics,
+            accepts_missing_acls: false,
         }
     }
 
@@ -57,7 +61,7 @@ impl LinkDefinition {
         LinkDefinition {
             own: self.peer.clone(),
             peer: self.own.clone(),
-            excluded_topics: self.excluded_topics.clone(),
+            ..self.clone()
         }
     }
 }

@@ -16,6 +16,7 @@ use super::access::ClientAccess;
 use super::definition::{LinkDefinition, link_options};
 use super::security::{SecurityChanges, change_security, compare_security};
 use super::verified_dial::SharedExpectation;
+use crate::copy::exposure::ExposureCheck;
 use crate::copy::linked::LinkedCopy;
 use crate::copy::output::PrintedProblems;
 use crate::copy::progress::LINK_REPORT;
@@ -38,6 +39,7 @@ struct BrokerHost {
     expected: SharedExpectation,
     cx: LinkContext,
     excluded_topics: Vec<String>,
+    accepts_missing_acls: bool,
     /// The principals of the link's logins.
     protected: Vec<String>,
     account: progress::SharedAccount,
@@ -69,6 +71,7 @@ pub async fn run_link(options: Options, definition: &str, local_topics: Vec<Stri
             .flat_map(|end| end.principal())
             .collect(),
         excluded_topics: definition.excluded_topics.clone(),
+        accepts_missing_acls: definition.accepts_missing_acls,
         account: Arc::default(),
         started: Instant::now(),
         logged_phase: Cell::new(None),
@@ -138,6 +141,7 @@ impl LinkHost for BrokerHost {
             state,
             was_switch,
             account,
+            ExposureCheck::new(self.accepts_missing_acls),
         )
         .await?)
     }

@@ -317,7 +317,8 @@ def test_a_switch_names_open_transactions_and_consumers_that_stay_behind(pair):
 
 
 def test_a_switch_refuses_for_what_its_user_may_not_see(pair):
-    pair.start(**{"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"})
+    authorizer = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
+    pair.start(new={**authorizer, "super.users": "User:ANONYMOUS"}, **authorizer, **{"allow.everyone.if.no.acl.found": "true"})
     create(pair.old, "orders")
     write(pair.old, "orders", [b"\0\0\0\0\x07x"])
     admin = AdminClient({"bootstrap.servers": pair.old.bootstrap})

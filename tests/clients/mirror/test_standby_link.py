@@ -163,7 +163,8 @@ def test_a_switch_is_refused_while_acls_are_not_copied_unless_that_is_accepted()
     with plain_sites(SECURED, {}) as (first, second):
         write_orders(first)
         first.klamm("acl", "deny", "mallory", "read", "--topic", "orders")
-        assert "note: ACLs are not copied" in as_in_manual("create", second, other=first)
+        assert "--accept-missing acls" in said(second, "standby", "create", "--from", first.bootstrap)
+        assert "acls (accepted): ACLs are not copied" in as_in_manual("create", second, "--accept-missing", "acls", other=first)
         for options in [], ["--execute"], ["--execute", "--accept-missing", "groups"]:
             refusal = said(second, "standby", "switch", *options)
             assert "acls: ACLs are not copied" in refusal and "--accept-missing acls" in refusal

@@ -13,6 +13,8 @@ use klamm_mirror_decisions::{
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_support::clock::unix_ms;
 
+use super::BACKOFF;
+use super::exposure::{EXPOSED, ExposureCheck};
 use super::output::warn;
 use super::progress::SharedAccount;
 use super::returned::{find_incomplete, note_returned};
@@ -38,6 +40,9 @@ pub(crate) struct LinkedCopy {
     incomplete: Vec<String>,
     /// Why the last look for topics has failed.
     failure: Option<String>,
+    exposure: ExposureCheck,
+    /// Whether the copy waits, as only the primary has an authorizer.
+    is_exposed: bool,
     /// What the primary may hide from the link's user, and when to ask again.
     hidden: (Vec<String>, Instant),
     refreshed_ms: i64,
@@ -57,6 +62,7 @@ impl LinkedCopy {
         link: &LinkState,
         was_switch: bool,
         account: SharedAccount,
+        exposure: ExposureCheck,
     ) -> Result<LinkedCopy, Error> {
         let selection = TopicSelection::excluding(local_topics).map_err(|invalid| Error::Refused {
             what: "reading the link's excluded topics".to_owned(),
@@ -84,12 +90,32 @@ impl LinkedCopy {
             absent: Vec::new(),
             incomplete: Vec::new(),
             failure: None,
+            exposure,
+            is_exposed: false,
             hidden: (Vec::new(), Instant::now()),
             refreshed_ms: 0,
             refresh_at: Instant::now(),
             early_refresh_at: Instant::now(),
             note_at: Instant::now(),
         })
+    }
+
+    /// Creates mirrors and copies their settings, unless that would expose the primary's records.
+    async fn follow_topics(&mut self) -> Result<TopicFindings, String> {
+        let checked = self
+            .exposure
+            .is_exposed(&self.topics.source, &self.topics.destination)
+            .await;
+        self.is_exposed = checked.map_err(|error| error.to_string())?;
+        if self.is_exposed {
+            return Err(format!(
+                "no records are copied. {EXPOSED}, or run `klamm standby create` again with --accept-missing acls"
+            ));
+        }
+        self.topics
+            .follow(&self.state)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Has the mirrors copied again from which this cluster has removed records as the primary.
@@ -125,9 +151,9 @@ impl RecordCopy for LinkedCopy {
         }
         let digest = self.topics.source_digest;
         let (began, began_ms) = (Instant::now(), unix_ms());
-        match self.topics.follow(&self.state).await {
+        match self.follow_topics().await {
             Ok(findings) => (self.findings, self.failure, self.refreshed_ms) = (findings, None, began_ms),
-            Err(error) => self.failure = Some(error.to_string()),
+            Err(failure) => self.failure = Some(failure),
         }
         if self.failure.is_none() {
             self.check_returned().await;
@@ -152,6 +178,10 @@ impl RecordCopy for LinkedCopy {
 
     /// Copies once from every broker, and keeps the records of the `stored` cut. Returns a cut that is complete now.
     async fn copy_round(&mut self, stored: Option<Arc<Cut>>, tracker: &RefCell<CutTracker>) -> Option<Cut> {
+        if self.is_exposed {
+            tokio::time::sleep(BACKOFF).await;
+            return None;
+        }
         self.rounds.planner.kept_cut = Some(stored.unwrap_or_default());
         self.rounds.copy(&self.topics.mirrors, &self.state).await;
         let mut tracker = tracker.borrow_mut();

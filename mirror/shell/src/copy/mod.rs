@@ -7,6 +7,7 @@
 
 pub mod bounds;
 pub(crate) mod connections;
+pub mod exposure;
 pub(crate) mod linked;
 pub mod output;
 pub mod progress;

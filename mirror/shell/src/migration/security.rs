@@ -17,6 +17,7 @@ use klamm_security::acl::{Acl, Permission, ResourceType};
 use serde_json::json;
 
 use super::lockout::{LockoutGuard, MirrorUser};
+use crate::copy::exposure::{EXPOSED, ExposureCheck};
 use crate::copy::output::{PrintedProblems, inform};
 use crate::copy::security_entries::{change_acls, change_quotas, login_principal, read_acls, read_quotas};
 use crate::copy::state::{MirrorState, OPENED_PREFIX, TOPIC, copied_prefix};
@@ -130,6 +131,13 @@ impl SecurityCopy {
     /// Finds the ACLs and quotas that the destination lacks, and that no option asks for.
     pub(crate) async fn check_entries(&self, findings: &mut Findings) {
         if !self.wanted.copy_acls {
+            let is_exposed = ExposureCheck::new(false)
+                .is_exposed(&self.source, &self.destination)
+                .await;
+            findings.missing(
+                Kind::Acls,
+                matches!(is_exposed, Ok(true)).then(|| EXPOSED.to_owned()),
+            );
             let read = async |admin: &Admin| Ok(read_acls(admin).await?.unwrap_or_default());
             findings.missing(Kind::Acls, self.compare(read, "--copy-acls", "Describe").await);
         }
@@ -202,13 +210,8 @@ impl SecurityCopy {
             self.warnings.insert(line.to_owned());
             return Ok(());
         };
-        let present = match read_acls(&self.destination).await.map_err(in_destination)? {
-            Some(present) => present,
-            None if wanted.is_empty() => return Ok(()),
-            None => {
-                return Err("the destination has no authorizer. Start its brokers with authorizer.class.name and super.users"
-                    .to_owned());
-            }
+        let Some(present) = read_acls(&self.destination).await.map_err(in_destination)? else {
+            return Err("the destination has no authorizer. Start its brokers with authorizer.class.name and super.users".to_owned());
         };
         let user = self.mirror_user().await.map_err(in_destination)?;
         let is_of_user = |acl: &Acl| matches!(&user, MirrorUser::Principal(name) if **name == *acl.principal);

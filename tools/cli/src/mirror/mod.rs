@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use klamm_client::{Admin, Cluster, Error};
 use klamm_mirror_decisions::{MirrorProgress, TopicSelection};
+use klamm_mirror_shell::copy::exposure::{EXPOSED, ExposureCheck};
 use klamm_mirror_shell::copy::output::{PrintedProblems, warn};
 use klamm_mirror_shell::copy::progress::SharedAccount;
 use klamm_mirror_shell::copy::reader::Offsets;
@@ -101,6 +102,7 @@ pub struct Mirror {
     #[arg(long)]
     switch: bool,
     /// Switch although some of these are missing in the destination, or cannot be read in the source. Separate by commas.
+    /// With `acls`, also copy a cluster that has an authorizer into one that has none.
     #[arg(
         long,
         value_name = "KIND", value_parser = Kind::parser(&KINDS),
@@ -241,6 +243,7 @@ async fn follow(arguments: Mirror, gaps: &CopyGaps) -> Result<(), Failure> {
     }
     session.print_pattern_warnings();
     if arguments.switch {
+        session.refuse_exposure().await?;
         return session.switch(quiet_period, registry).await;
     }
     let progress = RefCell::new(progress::resumed(&destination, &source_id, &source_id, &account).await);
@@ -361,6 +364,7 @@ struct MirrorSession {
     is_switch: bool,
     /// The kinds of `--accept-missing`.
     accepted: Vec<Kind>,
+    exposure: ExposureCheck,
     /// The printed problems of `topics`.
     topic_problems: PrintedProblems,
     /// The printed problems of `rounds`, `groups` and `security`.
@@ -397,6 +401,7 @@ impl MirrorSession {
             history: arguments.history,
             is_switch: arguments.switch,
             accepted: arguments.accept_missing.clone(),
+            exposure: ExposureCheck::new(arguments.accept_missing.contains(&Kind::Acls)),
             rounds,
             topic_problems: PrintedProblems::default(),
             copy_problems: PrintedProblems::default(),
@@ -420,6 +425,20 @@ impl MirrorSession {
         self.check().check_patterns(&mut findings);
         self.topic_problems
             .print_new(findings.lines(&self.accepted).collect());
+    }
+
+    /// Fails if the source has an authorizer and the destination has none, unless the user has accepted that.
+    async fn refuse_exposure(&mut self) -> Result<(), Failure> {
+        if !self
+            .exposure
+            .is_exposed(&self.topics.source, &self.topics.destination)
+            .await?
+        {
+            return Ok(());
+        }
+        Err(Failure::Message(format!(
+            "acls: {EXPOSED}, or copy the records anyway: --accept-missing acls"
+        )))
     }
 
     /// Creates mirrors, copies settings, and finds the mirrors' bounds.
@@ -456,7 +475,15 @@ impl MirrorSession {
         let follows_standby = is_standby(&self.topics.source).await;
         loop {
             let began = Instant::now();
-            let has_refreshed = self.refresh_topics().await;
+            let has_refreshed = match self.refuse_exposure().await {
+                Ok(()) => self.refresh_topics().await,
+                // No mirror is created until both clusters have responded.
+                Err(Failure::Cluster(error)) => {
+                    self.topic_problems.print_new([error.to_string()].into());
+                    false
+                }
+                Err(refusal) => return Err(refusal),
+            };
             if follows_standby && has_refreshed {
                 refuse_drill(&self.topics.source).await?;
             }

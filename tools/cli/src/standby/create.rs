@@ -16,6 +16,7 @@ use klamm_mirror_shell::access::ClientAccess;
 use klamm_mirror_shell::broker_check::is_klamm;
 use klamm_mirror_shell::copy::warnings::listed;
 use klamm_mirror_shell::definition::{ClusterEndpoint, LinkDefinition};
+use klamm_mirror_shell::findings::MissingKind;
 use klamm_mirror_shell::security::WITHHELD;
 use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::CredentialsReport;
@@ -56,6 +57,9 @@ pub(crate) struct CreateArgs {
     /// Empty the link's list of excluded topics.
     #[arg(long, conflicts_with = "excluded_topics")]
     all_topics: bool,
+    /// Copy a primary that has an authorizer, although this cluster has none. Every client can then read its records here.
+    #[arg(long, value_name = "KIND", ignore_case = true, value_parser = MissingKind::parser(&[MissingKind::Acls]))]
+    accept_missing: Vec<MissingKind>,
     /// Only check both clusters, and show what would not be copied.
     #[arg(long)]
     dry_run: bool,
@@ -184,8 +188,8 @@ pub(crate) async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<
         eprintln!("klamm: {warning}");
     }
     find_uncopied(&primary, &Admin::new(here.clone()), is_peer_klamm)
-        .await
-        .check(&[])
+        .await?
+        .check(&arguments.accept_missing)
         .map_err(Failure::Message)?;
     let dry_run = || {
         let excluded = topics
@@ -211,7 +215,8 @@ pub(crate) async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<
         [vec![arguments.from], known].concat().join(","),
         read_settings(arguments.from_config.as_deref())?,
     );
-    let definition = LinkDefinition::new(own_end, peer_end, excluded_topics);
+    let mut definition = LinkDefinition::new(own_end, peer_end, excluded_topics);
+    definition.accepts_missing_acls = arguments.accept_missing.contains(&MissingKind::Acls);
     let unusable =
         |error| Failure::Message(format!("--back-config, which defaults to --from-config: {error}"));
     definition.own.options().map_err(unusable)?;

@@ -1,7 +1,8 @@
 //! What a standby does not get from its primary. Only the link has the login there, so a switch goes by the link's warnings.
 
-use klamm_client::Admin;
+use klamm_client::{Admin, Error};
 use klamm_mirror_decisions::MirrorProgress;
+use klamm_mirror_shell::copy::exposure::{EXPOSED, ExposureCheck};
 use klamm_mirror_shell::copy::security_entries::read_acls;
 use klamm_mirror_shell::copy::warnings::{hidden_groups, hidden_topics, listed};
 use klamm_mirror_shell::findings::{Findings, MissingKind};
@@ -65,15 +66,18 @@ pub(crate) fn take_missing(progress: &mut MirrorProgress, now_ms: i64) -> Findin
     findings
 }
 
-/// What a link with this login at the `primary` would not copy. None of it stops a link, as the user can mend it later.
-pub(crate) async fn find_uncopied(primary: &Admin, standby: &Admin, is_primary_klamm: bool) -> Findings {
-    let acls = match (read_acls(primary).await, read_acls(standby).await) {
-        (Err(error), _) => Some(format!("ACLs cannot be copied: {error}")),
-        (Ok(Some(acls)), Ok(None)) if !acls.is_empty() => {
-            Some("ACLs are not copied, as this cluster has no authorizer".to_owned())
-        }
-        _ => None,
-    };
+/// What a link with this login at the `primary` would not copy. Only a missing authorizer stops a link, as the user can mend the
+/// rest later.
+pub(crate) async fn find_uncopied(
+    primary: &Admin,
+    standby: &Admin,
+    is_primary_klamm: bool,
+) -> Result<Findings, Error> {
+    let is_exposed = ExposureCheck::new(false).is_exposed(primary, standby).await?;
+    let acls = read_acls(primary)
+        .await
+        .err()
+        .map(|error| format!("ACLs cannot be copied: {error}"));
     let users = match is_primary_klamm {
         true => Vec::new(),
         false => primary.scram_users().await.unwrap_or_default(),
@@ -92,7 +96,8 @@ pub(crate) async fn find_uncopied(primary: &Admin, standby: &Admin, is_primary_k
     for (kind, line) in lines {
         findings.notes(kind, line);
     }
-    findings
+    findings.missing(MissingKind::Acls, is_exposed.then(|| EXPOSED.to_owned()));
+    Ok(findings)
 }
 
 #[cfg(test)]
