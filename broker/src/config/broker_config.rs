@@ -452,6 +452,19 @@ impl BrokerConfig {
         http
     }
 
+    /// Adds topics to `klamm.internal.topics.extra`, for a part in this process that takes their names from elsewhere.
+    pub fn reserve_topics(&mut self, names: Vec<String>) {
+        if names.is_empty() {
+            return;
+        }
+        let setting = super::values::EXTRA_TOPICS;
+        let all = [self.values.list(setting), names].concat().join(",");
+        std::sync::Arc::make_mut(&mut self.values.fixed).insert(setting.to_owned(), all);
+        if let Some(authorizer) = &mut self.security.authorizer {
+            authorizer.reserved_topics = self.values.reserved_topics();
+        }
+    }
+
     /// The configuration after AlterConfigs: `cluster` has the settings for all brokers, `own` those for this one.
     /// Values that are invalid or need a restart are left out; AlterConfigs refuses them.
     pub(crate) fn with_dynamic(

@@ -5,11 +5,12 @@
 //! server reads them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use klamm_protocol::CollectMap;
-use klamm_security::acl::{AclDecision, AclRules, Operation, ResourceType};
+use klamm_security::acl::{AclDecision, AclRules, Operation, ReservedTopics, ResourceType};
 use klamm_security::jwt::JwtRules;
 use klamm_security::name_rules::NameRules;
 use klamm_security::quota::QuotaKey;
@@ -40,6 +41,8 @@ const OLD_AUTHORIZERS: [&str; 2] = [
 pub struct SecurityConfig {
     /// The authorizer; without one, every client may do everything.
     pub authorizer: Option<AuthorizerConfig>,
+    /// `klamm.acls.ignore`: whether this node serves protected data even without an authorizer.
+    pub ignores_acls: bool,
     /// TLS settings by listener, for those that use it.
     pub tls: BTreeMap<String, TlsConfig>,
     /// SASL settings by listener, for those that use it.
@@ -104,6 +107,8 @@ pub struct AuthorizerConfig {
     pub super_users: Vec<Arc<str>>,
     /// Whether a client may do what no rule mentions.
     pub allow_everyone: bool,
+    /// The topics that neither a wildcard nor `allow_everyone` opens.
+    pub reserved_topics: ReservedTopics,
 }
 
 impl AuthorizerConfig {
@@ -122,6 +127,22 @@ impl AuthorizerConfig {
         }
     }
 
+    /// Whether the rules allow this to a client that is no super user.
+    pub(crate) fn rules_allow(
+        &self,
+        rules: &AclRules,
+        (principals, host): (&[Arc<str>], IpAddr),
+        operation: Operation,
+        (resource_type, name): (ResourceType, &str),
+    ) -> bool {
+        self.allows(
+            &match self.reserved_topics.guard(operation, resource_type, name) {
+                Some(stem) => rules.authorize_reserved(principals, host, operation, name, stem),
+                None => rules.authorize(principals, host, operation, resource_type, name),
+            },
+        )
+    }
+
     /// Whether a client may do this with a resource. Nothing is cached or logged.
     pub(crate) fn permits(
         &self,
@@ -133,7 +154,7 @@ impl AuthorizerConfig {
         let (principals, host) = (client.identity.principals(), client.peer.ip());
         self.is_super(&client.identity)
             || client.identity.has_grant(operation, resource_type, name)
-            || self.allows(&rules.authorize(principals, host, operation, resource_type, name))
+            || self.rules_allow(rules, (principals, host), operation, (resource_type, name))
     }
 }
 
@@ -254,6 +275,11 @@ fn certificate_names(values: &Values) -> Result<Arc<NameRules>, ListenerError> {
 }
 
 impl SecurityConfig {
+    /// Whether this node would open data that needs an authorizer, although its operator has not asked for that.
+    pub fn exposes(&self, needs_authorizer: bool) -> bool {
+        needs_authorizer && self.authorizer.is_none() && !self.ignores_acls
+    }
+
     /// Reads the security settings.
     ///
     /// # Errors
@@ -269,6 +295,7 @@ impl SecurityConfig {
             tokens: tokens(values),
             bursts: QuotaBursts::from_values(values),
             first_users: first_users(values)?,
+            ignores_acls: values.boolean("klamm.acls.ignore"),
             ..SecurityConfig::default()
         };
         config.authorizer = authorizer(values, &mut config.warnings)?;
@@ -366,6 +393,7 @@ fn authorizer(
     Ok(Some(AuthorizerConfig {
         super_users,
         allow_everyone: values.boolean("allow.everyone.if.no.acl.found"),
+        reserved_topics: values.reserved_topics(),
     }))
 }
 

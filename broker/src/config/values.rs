@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use klamm_security::acl::ReservedTopics;
+
 use super::providers::ConfigProviders;
 use super::setting::{Setting, parse_boolean, split_list};
 use super::table;
@@ -190,7 +192,15 @@ impl Values {
             .map(|value| split_list(value).map(str::to_owned).collect())
             .unwrap_or_default()
     }
+
+    /// The topics with the state of the platform's parts.
+    pub(crate) fn reserved_topics(&self) -> ReservedTopics {
+        ReservedTopics::with(self.list(EXTRA_TOPICS))
+    }
 }
+
+/// The setting with further reserved topics.
+pub(super) const EXTRA_TOPICS: &str = "klamm.internal.topics.extra";
 
 fn row(name: &str) -> &'static Setting {
     table::broker_setting(name).expect("the table has every setting that the code reads")

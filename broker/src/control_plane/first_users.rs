@@ -109,17 +109,6 @@ fn send_request<'a>(cx: &mut Context, controller: BrokerId, users: impl Iterator
     }
 }
 
-/// Warns of stored ACLs that this broker does not enforce. No request shows them without an authorizer.
-pub(super) fn warn_of_unenforced_acls(cx: &Context) {
-    let acls = cx.image.security.acls.len();
-    if acls > 0 && cx.config.security.authorizer.is_none() {
-        tracing::warn!(
-            "the cluster has {acls} ACLs, but this broker has no authorizer and lets every client do everything: set \
-             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-        );
-    }
-}
-
 /// Warns of listeners where no client can log in, since SCRAM is their only mechanism and the cluster has no user.
 pub(super) fn warn_if_no_users(cx: &Context) {
     let security = &cx.config.security;

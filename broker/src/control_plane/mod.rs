@@ -751,12 +751,15 @@ impl ControlPlane {
     /// holds. A node that is only a controller has no registration, and waits for the cluster's id.
     fn catch_up(&mut self) {
         if !self.cx.config.cluster.is_broker && self.stage != JoinState::Registered && self.is_registered() {
+            if self.fail_if_unprotected() {
+                return;
+            }
             self.stage = JoinState::Registered;
             self.replicas.dirs().identify(&mut self.cx);
         }
         let own = self.cx.image.broker(self.cx.broker());
         let knows_itself = own.is_some_and(|own| own.epoch == self.cx.broker_epoch);
-        if self.stage == JoinState::Registered || !knows_itself {
+        if self.stage == JoinState::Registered || !knows_itself || self.fail_if_unprotected() {
             return;
         }
         if self.stage == JoinState::Learning {
@@ -764,14 +767,35 @@ impl ControlPlane {
         }
         self.stage = JoinState::Registered;
         first_users::warn_if_no_users(&self.cx);
-        first_users::warn_of_unenforced_acls(&self.cx);
         self.replicas.dirs_mut().on_registered(&mut self.cx);
         self.replicas.record_run(&mut self.cx, None);
+    }
+
+    /// Ends a node that has learned from the others that their data needs the authorizer that it lacks. Returns whether it has.
+    fn fail_if_unprotected(&mut self) -> bool {
+        let is_exposed = self
+            .cx
+            .config
+            .security
+            .exposes(self.cx.image.security.needs_authorizer());
+        if is_exposed {
+            self.cx.push(Effect::Failed(registration::UNPROTECTED.to_owned()));
+        }
+        is_exposed
     }
 
     /// Passes a metadata change to every module.
     fn publish(&mut self, published: PublishedImage) {
         let PublishedImage { image, delta, index } = published;
+        // A node that serves already goes on: a cluster gets its authorizer in a rolling restart.
+        let is_newly_protected =
+            image.security.needs_authorizer() && !self.cx.image.security.needs_authorizer();
+        if self.stage == JoinState::Registered && self.cx.config.security.exposes(is_newly_protected) {
+            tracing::warn!(
+                "{}. Until its restart, it lets every client do everything",
+                registration::UNPROTECTED
+            );
+        }
         self.cx.image = image;
         self.cx.metadata_index = index;
         if changes_synced_topics(&self.cx, &delta) {

@@ -8,6 +8,7 @@
 
 use std::path::PathBuf;
 
+use klamm_consensus::security::AUTHORIZER_FEATURE;
 use klamm_consensus::{
     BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ControllerRequest, ControllerResponse,
     Endpoint, LEASE_FEATURE, TICK_MS, lease_feature_level,
@@ -30,6 +31,11 @@ use crate::replica::Replicas;
 const TIMEOUT_MS: u64 = 10_000;
 /// How long a heartbeat may wait for a connection, or for the controller on this node.
 const HEARTBEAT_TIMEOUT_MS: u64 = 1_000;
+
+/// Why a node without an authorizer does not serve a cluster that needs one.
+pub(super) const UNPROTECTED: &str = "this cluster's data is protected by ACLs, and this node has no authorizer to enforce them: set \
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer, with the cluster's super.users and listeners. To \
+    open the data to every client on purpose, set klamm.acls.ignore=true";
 
 /// The state of this broker's registration and heartbeats.
 pub(super) struct Registration {
@@ -176,6 +182,13 @@ impl Registration {
                 .chain(
                     self.has_bucket
                         .then(|| (Str::from(klamm_consensus::TIER_FEATURE), 0, 1)),
+                )
+                .chain(
+                    cx.config
+                        .security
+                        .authorizer
+                        .is_some()
+                        .then(|| (Str::from(AUTHORIZER_FEATURE), 0, 0)),
                 )
                 .chain([(Str::from(LEASE_FEATURE), 0, lease_level)])
                 .collect(),

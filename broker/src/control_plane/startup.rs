@@ -24,7 +24,7 @@ use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::control_plane::attached::AttachedShards;
 use crate::control_plane::isolation::IsolationProbe;
-use crate::control_plane::registration::Registration;
+use crate::control_plane::registration::{Registration, UNPROTECTED};
 use crate::control_plane::requests::PendingRequests;
 use crate::control_plane::shard::Shard;
 use crate::control_plane::state_machines::StateMachines;
@@ -74,6 +74,9 @@ pub enum StartError {
         /// The voters in the settings.
         named: String,
     },
+    /// The data needs an authorizer, and the settings have none.
+    #[error("{UNPROTECTED}")]
+    Unprotected,
     /// The directory belongs to another cluster.
     #[error(
         "{path} belongs to cluster {theirs} by its meta.properties, and this node to {ours}: name another directory in \
@@ -241,6 +244,9 @@ impl ControlPlane {
             Member::follower(MetadataFollower::new(voters).with_timeout_ms(timeout_ms))
         };
         let image = member.image().clone();
+        if config.security.exposes(image.security.needs_authorizer()) {
+            return Err(StartError::Unprotected);
+        }
         check_voters(&config, &image)?;
         check_own_number(&config, &image)?;
         for dir in &dirs {

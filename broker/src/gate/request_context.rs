@@ -103,11 +103,10 @@ impl<'a> RequestContext<'a> {
         if let Some(is_allowed) = self.cx.audit.known(self.rules, &access) {
             return is_allowed;
         }
-        let principals = self.identity.principals();
-        let response = self
-            .rules
-            .authorize(principals, self.host, operation, resource_type, name);
-        let is_allowed = self.authorizer.allows(&response);
+        let client = (self.identity.principals(), self.host);
+        let is_allowed = self
+            .authorizer
+            .rules_allow(self.rules, client, operation, (resource_type, name));
         self.cx.audit.remember(&access, is_allowed);
         is_allowed
     }

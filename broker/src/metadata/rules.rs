@@ -134,6 +134,11 @@ impl ConfigRules for SettingRules {
         }
     }
 
+    fn is_reserved(&self, topic: &str) -> bool {
+        let values = &self.config.values;
+        values.boolean("klamm.internal.topics.protected") && values.reserved_topics().contains(topic)
+    }
+
     fn partitions_max(&self) -> usize {
         self.config.cluster.partitions_max
     }

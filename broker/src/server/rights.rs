@@ -58,12 +58,11 @@ impl AccessChecker {
         };
         let rules = &image.security.acls;
         authorizer.is_super(identity)
-            || authorizer.allows(&rules.authorize(
-                identity.principals(),
-                from,
+            || authorizer.rules_allow(
+                rules,
+                (identity.principals(), from),
                 operation,
-                resource_type,
-                name,
-            ))
+                (resource_type, name),
+            )
     }
 }

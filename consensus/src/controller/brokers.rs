@@ -18,6 +18,8 @@ use crate::replay::replay;
 use crate::request::{
     BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ControllerResponse, ProducerIdBlock, repeated,
 };
+use crate::security::AUTHORIZER_FEATURE;
+use crate::security::record::AclsChanged;
 
 /// Directory ids below this one are reserved (Kafka: `DirectoryId`, 0 to 99).
 const FIRST_DIRECTORY_ID: u128 = 100;
@@ -74,6 +76,13 @@ impl DecisionBuilder<'_> {
             if !self.end_run(&run) {
                 return unfinished();
             }
+        }
+        let has_authorizer = request
+            .features
+            .iter()
+            .any(|(name, _, _)| **name == *AUTHORIZER_FEATURE);
+        if has_authorizer && !self.image.security.has_authorizer {
+            self.record(AclsChanged::authorizer_seen());
         }
         // The epoch is the index of the record, so it only increases.
         let epoch = same.map_or(self.next_index().cast_signed(), |broker| broker.epoch);

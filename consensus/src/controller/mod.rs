@@ -118,6 +118,11 @@ pub trait ConfigRules: Send + Sync {
         &[]
     }
 
+    /// Whether a topic has the state of one of the platform's parts, and is protected from deletion.
+    fn is_reserved(&self, _topic: &str) -> bool {
+        false
+    }
+
     /// The most partitions that all topics may have together. Internal topics are created even beyond it.
     fn partitions_max(&self) -> usize {
         usize::MAX

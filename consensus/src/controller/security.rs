@@ -71,7 +71,7 @@ impl DecisionBuilder<'_> {
         if !added.is_empty() {
             self.record(AclsChanged {
                 added,
-                removed: Vec::new(),
+                ..AclsChanged::default()
             });
         }
         Ok(SecurityResponse::Done)
@@ -109,8 +109,8 @@ impl DecisionBuilder<'_> {
         }
         if !removed.is_empty() {
             self.record(AclsChanged {
-                added: Vec::new(),
                 removed,
+                ..AclsChanged::default()
             });
         }
         Ok(SecurityResponse::DeletedAcls(deleted))

@@ -19,11 +19,16 @@ use crate::api_error::ApiError;
 /// How many names of deleted users the image keeps.
 pub(crate) const DELETED_USERS_MAX: usize = 10_000;
 
+/// A broker with an authorizer registers with this feature.
+pub const AUTHORIZER_FEATURE: &str = "klamm.authorizer";
+
 /// The security part of the image. A clone is cheap.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct SecurityImage {
     /// The access rules.
     pub acls: AclRules,
+    /// Whether a broker with an authorizer has ever registered, in this cluster or in one that it was restored from.
+    pub(crate) has_authorizer: bool,
     /// The quotas.
     pub quotas: QuotaTable,
     pub(crate) scram: RedBlackTreeMapSync<(Str, ScramHash), Arc<ScramCredential>>,
@@ -33,6 +38,12 @@ pub struct SecurityImage {
 }
 
 impl SecurityImage {
+    /// Whether only a node with an authorizer may serve this cluster's data. An authorizer without any rule admits only super
+    /// users, so the rules alone do not tell.
+    pub fn needs_authorizer(&self) -> bool {
+        self.has_authorizer || !self.acls.is_empty()
+    }
+
     /// A user's SCRAM credential.
     pub fn scram(&self, user: &str, hash: ScramHash) -> Option<&Arc<ScramCredential>> {
         self.scram.get(&(Str::from(user), hash))

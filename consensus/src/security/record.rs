@@ -25,6 +25,19 @@ pub struct AclsChanged {
     pub added: Vec<AclRecord>,
     /// The removed rules.
     pub removed: Vec<AclRecord>,
+    /// A broker with an authorizer has registered. No later record undoes that.
+    #[field(tagged = "0+", tag = 0)]
+    pub has_authorizer: bool,
+}
+
+impl AclsChanged {
+    /// The record that marks a cluster as protected, even while it has no rule.
+    pub(crate) fn authorizer_seen() -> AclsChanged {
+        AclsChanged {
+            has_authorizer: true,
+            ..AclsChanged::default()
+        }
+    }
 }
 
 /// An access rule. Numbers are Kafka's.
@@ -263,6 +276,7 @@ impl SecurityImage {
         for acl in added {
             self.acls.insert(acl);
         }
+        self.has_authorizer |= r.has_authorizer;
         Ok(())
     }
 
@@ -317,9 +331,13 @@ impl SecurityImage {
         records.extend(acls.chunks(ACLS_PER_RECORD).map(|added| {
             MetadataRecord::from(AclsChanged {
                 added: added.to_vec(),
-                removed: Vec::new(),
+                ..AclsChanged::default()
             })
         }));
+        records.extend(
+            self.has_authorizer
+                .then(|| MetadataRecord::from(AclsChanged::authorizer_seen())),
+        );
         // Before the credentials, since a deleted user may exist again.
         records.extend(self.deleted_users.iter().map(|user| {
             MetadataRecord::from(ScramChanged {

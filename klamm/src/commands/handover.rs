@@ -196,7 +196,7 @@ pub(crate) fn take_over(arguments: &Handover) -> Result<(), String> {
     let plan = plan.map_err(|error| error.to_string())?;
     println!("{}", summarize(directories, &plan.found));
     let required = RequiredSettings {
-        has_acls: plan.found.acls > 0,
+        needs_authorizer: plan.found.acls > 0,
         has_users: plan.found.users > 0,
         has_tiers: false,
     };

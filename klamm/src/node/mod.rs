@@ -89,6 +89,7 @@ fn run_once(arguments: &BrokerArgs) -> Result<ExitReason, String> {
         tracing::info!("{notice}");
     }
     let mut config = loaded.config;
+    config.reserve_topics(connect_topics());
     // Dropped last, so that it records everything that the broker did.
     let _audit_log = audit_log(&config.values)?;
     let memory_bytes = config.values.find(klamm_support::memory::SETTING).0;
@@ -128,6 +129,15 @@ fn run_once(arguments: &BrokerArgs) -> Result<ExitReason, String> {
     // The broker is closed and synced by now. A client's query that is still running must not delay the exit.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     ended
+}
+
+/// The names that the environment gives to the topics of the Connect worker in this process.
+fn connect_topics() -> Vec<String> {
+    let name = |kind| std::env::var(format!("CONNECT_{kind}_STORAGE_TOPIC")).ok();
+    ["CONFIG", "OFFSET", "STATUS"]
+        .into_iter()
+        .filter_map(name)
+        .collect()
 }
 
 /// Opens the audit log, if one is configured.

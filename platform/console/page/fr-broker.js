@@ -302,6 +302,8 @@ export default {
   "How long the committed offsets of an unused group are kept, in minutes.": "Durée de conservation des offsets validés d’un groupe inutilisé, en minutes.",
   "How often to look for expired offsets, in milliseconds.": "Intervalle de recherche des offsets expirés, en millisecondes.",
   "Partitions of __consumer_offsets. It must not change once the topic exists.": "Partitions de __consumer_offsets. Ce nombre ne doit plus changer une fois le topic créé.",
+  "Lets a node without an authorizer serve data that an authorizer has protected. Every client may then do everything.": "Permet à un nœud sans authorizer de servir des données qu’un authorizer a protégées. Chaque client peut alors tout faire.",
+  "Further topics that only an ACL with their name opens, and that cannot be deleted, such as those of separate Connect workers.": "Autres topics que seule une ACL à leur nom ouvre et qui ne peuvent pas être supprimés, comme ceux de workers Connect séparés.",
   "Whether the controller refuses to delete an internal topic such as __consumer_offsets, to add partitions to it, or to change how its records are cleaned up.": "Indique si le contrôleur refuse de supprimer un topic interne tel que __consumer_offsets, de lui ajouter des partitions ou de changer la façon dont ses messages sont nettoyés.",
   "Replicas of __consumer_offsets; not more than there are brokers.": "Réplicas de __consumer_offsets ; pas plus qu’il n’y a de brokers.",
   "Segment size of __consumer_offsets, in bytes.": "Taille des segments de __consumer_offsets, en octets.",

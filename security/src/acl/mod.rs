@@ -6,6 +6,7 @@
 mod filter;
 mod host;
 mod patterns;
+mod reserved;
 mod rules;
 mod types;
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 pub use filter::{AclFilter, NameFilter};
 pub use host::{HostError, HostRule};
+pub use reserved::ReservedTopics;
 pub use rules::{AclDecision, AclRules};
 pub use types::{CLUSTER, EVERYBODY, Operation, PatternType, Permission, ResourceType, WILDCARD};
 

@@ -149,6 +149,31 @@ impl AclRules {
         }
     }
 
+    /// Like [`AclRules::authorize`], for a [reserved topic](super::ReservedTopics) with this stem. Every denying rule counts, but
+    /// an allowing one only if it includes the stem. The result is never [`AclDecision::Uncovered`].
+    pub fn authorize_reserved(
+        &self,
+        principals: &[Arc<str>],
+        host: IpAddr,
+        operation: Operation,
+        topic: &str,
+        stem: &str,
+    ) -> AclDecision<'_> {
+        if let denied @ AclDecision::Denied(_) =
+            self.authorize(principals, host, operation, ResourceType::Topic, topic)
+        {
+            return denied;
+        }
+        self.rules_for(principals, ResourceType::Topic)
+            .flat_map(|patterns| patterns.covering(topic).flatten())
+            .find(|rule| {
+                rule.operations.contain(operation)
+                    && rule.host.covers(host)
+                    && rule.acl.name.starts_with(stem)
+            })
+            .map_or(AclDecision::NotAllowed, |rule| AclDecision::Allowed(&rule.acl))
+    }
+
     /// Whether an allowing rule has exactly this operation and name, and no rule denies it. Rules for ALL, for a prefix
     /// or for `*` do not count, as they may have been created before this right had a meaning.
     pub fn names(

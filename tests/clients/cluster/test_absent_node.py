@@ -1,4 +1,4 @@
-"""What a node finds when it returns: deleted topics, a missing disk, another role, no authorizer."""
+"""What a node finds when it returns: deleted topics, a missing disk, another role."""
 
 import json
 import os
@@ -82,18 +82,3 @@ def test_a_broker_that_goes_on_as_a_controller_is_removed_and_keeps_its_vote(clu
         return [one["broker"] for one in told["brokers"]], sorted(one["voter"] for one in told["voters"])
 
     eventually(lambda: members() == ([1, 2], [1, 2, 3]), "two brokers and three voters", 60)
-
-
-def test_a_broker_without_an_authorizer_warns_of_stored_acls():
-    authorizer = "authorizer.class.name"
-    node = brokers.Klamm(
-        **{authorizer: "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
-    )
-    try:
-        assert klamm(node, "acl allow alice read --topic orders").returncode == 0
-        node.stop()
-        del node.settings[authorizer]
-        node.start()
-        eventually(lambda: "ACLs, but this broker has no authorizer" in node.said_since_start(), "the warning")
-    finally:
-        node.remove()

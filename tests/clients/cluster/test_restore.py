@@ -176,9 +176,10 @@ def test_missing_settings_are_named_at_the_restore_and_at_the_start(sites):
     site.sync()
     said = klamm("restore", "--from", site.store.settings["klamm.storage.url"], cwd=site.folder)
     assert "1 topics are tiered" in said
-    copy = site.copy()
+    assert "authorizer.class.name is not set" in said
+    copy = site.copy(**{"klamm.acls.ignore": "true"})
     for text in said, copy.said_since_start():
-        assert all(words in text for words in ("authorizer.class.name is not set", "SASL login", "klamm.storage.url is not set")), text
+        assert all(words in text for words in ("SASL login", "klamm.storage.url is not set")), text
     assert read(copy.bootstrap, "_state") == numbered(range(20))
 
 

@@ -170,7 +170,7 @@ def test_another_cluster_is_told_what_stays_behind(site):
     run(site, "acl", "allow", "ann", "read", "--topic", "cards")
     run(site, "config", "set", "--all-brokers", "log.retention.ms=999999999")
     site.sync()
-    said = site.restore("--topic", "cards", "--dry-run", "--bootstrap", site.start().bootstrap)
+    said = site.restore("--topic", "cards", "--dry-run", "--accept-missing", "acls", "--bootstrap", site.start().bootstrap)
     named = [line.split(": ")[-1] for line in said.splitlines() if line.startswith("klamm: note: ")]
     assert named == ["cards-value", "User:ann", "log.retention.ms=999999999"]
 

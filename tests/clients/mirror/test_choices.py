@@ -62,7 +62,7 @@ def test_a_dry_run_names_what_the_switch_refuses_and_changes_nothing(pair):
     assert "has no authorizer" in dry_run(pair, "--copy-acls", "--copy-quotas")[1]
     assert run(pair.new, "topic list --format json").split() == ["[]"] == run(pair.new, "quota list --format json").split()
 
-    pair.refuses("no topic matches `order[0-9]`", "--topic", "order[0-9]")
+    pair.refuses("no topic matches `order[0-9]`", "--topic", "order[0-9]", "--accept-missing", "acls")
     well, refusal = pair.switch(*options, "--accept-missing", "topics,ACLs")
     assert not well and all(words in refusal.replace(" (accepted)", "") for words in expected), refusal
     options += ["--accept-missing", "topics,schemas,acls,quotas"]
@@ -156,6 +156,7 @@ def test_a_mirror_that_begins_at_the_end_gets_the_whole_of_an_open_transaction(p
 
 def test_no_mirror_opens_unless_the_user_may_open_all(pair):
     pair.start(new=AUTHORIZER)
+    run(pair.new, "acl allow ANONYMOUS all --topic __klamm_mirror")
     for topic in "orders", "payments":
         create(pair.old, topic)
     follow(pair).kill9()

@@ -308,6 +308,7 @@ def test_a_node_with_tables_in_its_directory_does_not_grow_and_says_how(start):
 
 def test_the_table_of_a_topic_that_is_hidden_from_a_user_is_not_forgotten(start):
     lake = start(**{"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"})
+    lake.command("acl", "allow", "ANONYMOUS", "all", "--topic", "_klamm-tables")
     lake.create("t")
     lake.sync("t")
     lake.command("acl", "allow", "ann", "read", "--topic", "t")

@@ -131,6 +131,7 @@ fn super_users_may_have_commas_in_their_names_and_old_authorizers_are_ours() {
     let expected = AuthorizerConfig {
         super_users: vec!["User:CN=a,O=b".into(), "User:admin".into()],
         allow_everyone: true,
+        reserved_topics: ReservedTopics::default(),
     };
     assert_eq!(config.authorizer, Some(expected));
     assert!(config.warnings[0].contains("gone since Kafka 4.0"));

@@ -38,7 +38,13 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Most partitions that the controller changes in one step. It commits a larger change, such as the failover of a rack, \
          in several steps, and handles heartbeats in between.",
     ),
-    boolean("klamm.internal.topics.protected", "true").doc(
+    boolean("klamm.acls.ignore", "false").doc(
+        "Lets a node without an authorizer serve data that an authorizer has protected. Every client may then do everything.",
+    ),
+    list("klamm.internal.topics.extra", "").doc(
+        "Further topics that only an ACL with their name opens, and that cannot be deleted, such as those of separate Connect workers.",
+    ),
+    boolean("klamm.internal.topics.protected", "true").cluster_wide().doc(
         "Whether the controller refuses to delete an internal topic such as __consumer_offsets, to add partitions to it, \
          or to change how its records are cleaned up.",
     ),

@@ -64,7 +64,7 @@ pub(crate) struct Restore {
     #[arg(long = "exclude-topic", value_name = "PATTERN", requires = "topic")]
     pub(super) excluded_topics: Vec<String>,
 
-    /// Restore a topic although it would lack the offsets of some groups, or some settings. Comma-separated.
+    /// Restore a topic although it would lack the offsets of some groups, some settings, or an authorizer. Comma-separated.
     #[arg(
         long,
         value_name = "KIND",
@@ -72,7 +72,7 @@ pub(crate) struct Restore {
         value_delimiter = ',',
         ignore_case = true
     )]
-    #[arg(value_parser = MissingKind::parser(&[MissingKind::Groups, MissingKind::Settings]))]
+    #[arg(value_parser = MissingKind::parser(&[MissingKind::Groups, MissingKind::Acls, MissingKind::Settings]))]
     pub(super) accept_missing: Vec<MissingKind>,
 
     /// Only show what would be restored, and what would be missing.

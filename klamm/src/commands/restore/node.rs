@@ -118,7 +118,7 @@ pub(crate) fn restore(
     // Before the download, so that the user can begin again with other options or settings.
     lines.extend(fewer_replicas(&backup, &cluster)?);
     let required = RequiredSettings {
-        has_acls: backup.has_acls(),
+        needs_authorizer: backup.needs_authorizer(),
         has_users: backup.has_users(),
         has_tiers: false,
     };
@@ -237,7 +237,7 @@ fn print_next_steps(
         );
     }
     let required = RequiredSettings {
-        has_acls: false,
+        needs_authorizer: false,
         has_users: false,
         has_tiers: !restored.tiered.is_empty(),
     };

@@ -14,7 +14,7 @@ pub(super) fn own_url(config: &BrokerConfig) -> Option<&str> {
 
 /// The features of the metadata that need a setting.
 pub(crate) struct RequiredSettings {
-    pub has_acls: bool,
+    pub needs_authorizer: bool,
     pub has_users: bool,
     /// Some records are only in the bucket.
     pub has_tiers: bool,
@@ -28,8 +28,9 @@ impl RequiredSettings {
             protocols.any(|one| matches!(one, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl));
         let all = [
             (
-                self.has_acls && config.security.authorizer.is_none(),
-                "the cluster has ACLs, but authorizer.class.name is not set: every client may read and change everything",
+                config.security.exposes(self.needs_authorizer),
+                "ACLs protect the cluster, but authorizer.class.name is not set: the node starts only with it, or with \
+                 klamm.acls.ignore=true",
             ),
             (
                 self.has_users && !has_sasl,
@@ -50,7 +51,7 @@ impl RequiredSettings {
 /// Logs the settings that a starting node lacks.
 pub(crate) fn warn_of_missing_settings(config: &BrokerConfig, image: &MetadataImage) {
     let required = RequiredSettings {
-        has_acls: !image.security.acls.is_empty(),
+        needs_authorizer: image.security.needs_authorizer(),
         has_users: image.security.scram_users().next().is_some(),
         has_tiers: image.tiers.iter().any(|(_, tier)| !tier.pointer.is_empty()),
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::acl::WILDCARD;
+use crate::acl::{ReservedTopics, WILDCARD};
 
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
@@ -253,4 +253,37 @@ proptest! {
             prop_assert_eq!(decision, model(&acls, &user, host, operation, &name));
         }
     }
+}
+
+#[test]
+fn only_a_rule_with_its_stem_opens_a_reserved_topic() {
+    let reserved = ReservedTopics::with(vec!["workers".to_owned()]);
+    let may_read = |texts: &[&str], topic: &str| {
+        let stem = reserved
+            .guard(Operation::Read, ResourceType::Topic, topic)
+            .unwrap();
+        let rules = rules(texts);
+        let decision = rules.authorize_reserved(&["User:ann".into()], HOST, Operation::Read, topic, stem);
+        assert_ne!(decision, AclDecision::Uncovered);
+        matches!(decision, AclDecision::Allowed(_))
+    };
+    for (topic, too_short, enough) in [
+        ("connect-configs", "connect*", "connect-*"),
+        ("docker-connect-configs", "docker-*", "docker-connect*"),
+        ("__klamm_sessions", "__*", "__klamm_*"),
+        ("_schemas", "_*", "_schemas"),
+        ("workers", "work*", "workers"),
+    ] {
+        let (broad, narrow) = (
+            format!("allow ann ALL {too_short}"),
+            format!("allow ann READ {enough}"),
+        );
+        assert!(
+            !may_read(&[], topic) && !may_read(&["allow ann ALL *", &broad], topic),
+            "{topic}"
+        );
+        assert!(may_read(&["allow ann ALL *", &narrow], topic), "{topic}");
+        assert!(!may_read(&["deny * READ *", &narrow], topic), "{topic}");
+    }
+    assert!(!reserved.contains("connect-events") && !reserved.contains("car-connect-status"));
 }

@@ -180,7 +180,7 @@ fn security(kraft: &KraftMetadata, converted: &mut Conversion) {
     for acl in kraft.acls.values() {
         let record = AclsChanged {
             added: vec![acl_record(acl)],
-            removed: Vec::new(),
+            ..AclsChanged::default()
         };
         if !converted.take(record) {
             let (whom, what) = (&acl.principal, &acl.resource_name);

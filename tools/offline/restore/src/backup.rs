@@ -205,9 +205,12 @@ impl Backup {
         })
     }
 
-    /// Whether it has ACLs.
-    pub fn has_acls(&self) -> bool {
-        self.acls().next().is_some()
+    /// Whether it has ACLs, or comes from a cluster with an authorizer.
+    pub fn needs_authorizer(&self) -> bool {
+        self.records.iter().any(|record| match record {
+            MetadataRecord::AclsChanged(acls) => acls.has_authorizer || !acls.added.is_empty(),
+            _ => false,
+        })
     }
 
     /// Its ACLs.

@@ -84,13 +84,16 @@ fn applies(is_prefix: bool, resource: &str, topic: &str) -> bool {
 }
 
 fn check_acls(target: &TargetCluster, backup: &Backup, plans: &[TopicPlan<'_>], findings: &mut Findings) {
-    if !backup.has_acls() {
+    if !backup.needs_authorizer() {
         return;
     }
     let (present, verdict) = match target.runtime.block_on(target.admin.acls()) {
         Ok(present) => (present, "are missing"),
         Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => {
-            (Vec::new(), "are missing, as the cluster has no authorizer")
+            let line = "ACLs have protected the backup's topics, and this cluster has no authorizer: every client could read \
+                        them. Start its brokers with authorizer.class.name and super.users";
+            findings.missing(MissingKind::Acls, [line.to_owned()]);
+            (Vec::new(), "are missing")
         }
         Err(_) => (
             Vec::new(),
