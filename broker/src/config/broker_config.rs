@@ -320,6 +320,22 @@ impl BrokerConfig {
         Ok(BrokerConfig::read(values, listeners.clients, cluster, security))
     }
 
+    /// The listeners for clients. In a cluster, the listener between brokers is one only if there is no other.
+    pub fn client_listeners(&self) -> impl Iterator<Item = &Listener> {
+        let is_shared = self.cluster.is_alone() || self.listeners.len() == 1;
+        let between = &self.cluster.between_brokers.name;
+        (self.listeners.iter()).filter(move |listener| is_shared || listener.name != *between)
+    }
+
+    /// The listeners that are not set aside for brokers by `inter.broker.listener.name`. Such a listener's port is not
+    /// published, also at a single node, so it says nothing about whom an HTTP port should admit.
+    pub fn public_listeners(&self) -> impl Iterator<Item = &Listener> {
+        let is_set_aside =
+            self.values.set("inter.broker.listener.name").is_some() && self.listeners.len() > 1;
+        let between = &self.cluster.between_brokers.name;
+        (self.listeners.iter()).filter(move |listener| !is_set_aside || listener.name != *between)
+    }
+
     /// The time between two searches for idle producers. They are as frequent as those for old segments, at least.
     pub(crate) fn producer_check_interval_ms(&self) -> u64 {
         let interval_ms = self.values.span("producer.id.expiration.check.interval.ms");

@@ -213,7 +213,13 @@ fn advertised(values: &Values) -> Result<BTreeMap<String, Endpoint>, ListenerErr
     Ok(announced)
 }
 
-fn protocol_map(values: &Values) -> Result<BTreeMap<String, SecurityProtocol>, ListenerError> {
+/// Whether a host of a listener or a voter always means this machine's loopback interface.
+pub fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
+pub(super) fn protocol_map(values: &Values) -> Result<BTreeMap<String, SecurityProtocol>, ListenerError> {
     let property = "listener.security.protocol.map";
     let mut map = BTreeMap::new();
     for entry in split_list(values.text(property).unwrap_or_default()) {

@@ -39,7 +39,7 @@ pub(crate) use group_config::{
     CONSUMER, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DeadLetterRules, SHARE, STREAMS,
 };
 pub use group_config::{GroupTimes, ShareHolds, ShareReset, ShareRules, StreamsRules, check_group_configs};
-pub use listener::{Listener, SecurityProtocol};
+pub use listener::{Listener, SecurityProtocol, is_loopback};
 pub use load::{ConfigError, LoadedConfig, check_broker_config, load};
 pub(crate) use security::TokenValidation;
 pub use security::{

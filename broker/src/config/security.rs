@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use klamm_protocol::CollectMap;
-use klamm_security::acl::{AclDecision, AclRules, Operation, ReservedTopics, ResourceType};
+use klamm_security::acl::{AclDecision, AclRules, CLUSTER, Operation, ReservedTopics, ResourceType};
 use klamm_security::jwt::JwtRules;
 use klamm_security::name_rules::NameRules;
 use klamm_security::quota::QuotaKey;
@@ -25,7 +25,7 @@ pub use nodes::{ClientSettings, NodeClientSettings};
 pub(crate) use oauth::TokenValidation;
 
 use super::cluster::ClusterConfig;
-use super::listener::{Listener, ListenerError, SecurityProtocol, error};
+use super::listener::{Listener, ListenerError, SecurityProtocol, error, is_loopback, protocol_map};
 use super::values::Values;
 use crate::ConnectionInfo;
 
@@ -109,6 +109,8 @@ pub struct AuthorizerConfig {
     pub allow_everyone: bool,
     /// The topics that neither a wildcard nor `allow_everyone` opens.
     pub reserved_topics: ReservedTopics,
+    /// Whether the settings name other nodes.
+    pub has_peers: bool,
 }
 
 impl AuthorizerConfig {
@@ -135,10 +137,21 @@ impl AuthorizerConfig {
         operation: Operation,
         (resource_type, name): (ResourceType, &str),
     ) -> bool {
+        // The parts of other brokers come with their node's login. That can act for any user, so no topic is hidden from it.
+        let is_node = || match rules.authorize(
+            principals,
+            host,
+            Operation::ClusterAction,
+            ResourceType::Cluster,
+            CLUSTER,
+        ) {
+            AclDecision::Uncovered => self.allow_everyone && self.has_peers,
+            decision => self.allows(&decision),
+        };
         self.allows(
             &match self.reserved_topics.guard(operation, resource_type, name) {
-                Some(stem) => rules.authorize_reserved(principals, host, operation, name, stem),
-                None => rules.authorize(principals, host, operation, resource_type, name),
+                Some(stem) if !is_node() => rules.authorize_reserved(principals, host, operation, name, stem),
+                _ => rules.authorize(principals, host, operation, resource_type, name),
             },
         )
     }
@@ -298,7 +311,7 @@ impl SecurityConfig {
             ignores_acls: values.boolean("klamm.acls.ignore"),
             ..SecurityConfig::default()
         };
-        config.authorizer = authorizer(values, &mut config.warnings)?;
+        config.authorizer = authorizer(values, cluster, &mut config.warnings)?;
         for listener in listeners.iter().chain(&cluster.controller_listeners) {
             let scope = ListenerScope { values, listener };
             if listener.protocol.is_tls() {
@@ -330,34 +343,58 @@ impl SecurityConfig {
                 controllers: way(&cluster.to_controllers, nodes::CONTROLLER_MECHANISM)?,
             };
         }
-        config.warn_of_open_controllers(listeners, cluster);
+        config.check_controllers(values, listeners, cluster)?;
         Ok(config)
     }
 
+    /// Whether a listener accepts no client without a login or a certificate.
+    pub fn authenticates(&self, listener: &str) -> bool {
+        let tls = self.tls.get(listener);
+        self.sasl.contains_key(listener) || tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
+    }
+
     /// A client that a controller's listener accepts can act for any user, so it needs no login on the other listeners.
-    fn warn_of_open_controllers(&mut self, listeners: &[Listener], cluster: &ClusterConfig) {
-        let authenticates = |listener: &Listener| {
-            let tls = self.tls.get(&listener.name);
-            self.sasl.contains_key(&listener.name)
-                || tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
-        };
-        let is_local = |host: &str| {
-            host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
-        };
-        let is_open = |listener: &&Listener| !authenticates(listener) && !is_local(&listener.host);
-        if listeners.iter().any(authenticates)
-            && let Some(Listener { name, .. }) = cluster.controller_listeners.iter().find(is_open)
+    /// Settings that name the listener's protocol have chosen that, as those of Kafka have to.
+    fn check_controllers(
+        &mut self,
+        values: &Values,
+        listeners: &[Listener],
+        cluster: &ClusterConfig,
+    ) -> Result<(), ListenerError> {
+        if !listeners
+            .iter()
+            .any(|listener| self.authenticates(&listener.name))
         {
-            self.warnings.push(format!(
-                "clients have to log in, but the controller's listener {name} asks for no login, and a client that it \
-                 accepts can act for any user: give it SASL or ssl.client.auth=required, or let only the nodes reach it"
-            ));
+            return Ok(());
         }
+        for listener in &cluster.controller_listeners {
+            let name = &listener.name;
+            if self.authenticates(name) || is_loopback(&listener.host) {
+                continue;
+            }
+            let problem = format!(
+                "clients have to log in, but the controller's listener {name} asks for no login, and a client that it \
+                 accepts can act for any user: give it SASL or ssl.client.auth=required"
+            );
+            if !protocol_map(values)?.contains_key(name) {
+                let remedy = format!(
+                    "or bind it to localhost. If only the nodes can reach it, add {name}:PLAINTEXT here"
+                );
+                return Err(error(
+                    "listener.security.protocol.map",
+                    format!("{problem}, {remedy}"),
+                ));
+            }
+            self.warnings
+                .push(format!("{problem}, or let only the nodes reach it"));
+        }
+        Ok(())
     }
 }
 
 fn authorizer(
     values: &Values,
+    cluster: &ClusterConfig,
     warnings: &mut Vec<String>,
 ) -> Result<Option<AuthorizerConfig>, ListenerError> {
     let property = "authorizer.class.name";
@@ -394,6 +431,7 @@ fn authorizer(
         super_users,
         allow_everyone: values.boolean("allow.everyone.if.no.acl.found"),
         reserved_topics: values.reserved_topics(),
+        has_peers: !cluster.is_alone(),
     }))
 }
 

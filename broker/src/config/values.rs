@@ -36,6 +36,8 @@ pub enum Origin {
     Environment(String),
     /// The command line.
     CommandLine,
+    /// A default that depends on other settings.
+    Default,
 }
 
 impl fmt::Display for Origin {
@@ -44,6 +46,7 @@ impl fmt::Display for Origin {
             Origin::File { file, line } => write!(f, "{file}:{line}"),
             Origin::Environment(variable) => write!(f, "environment variable {variable}"),
             Origin::CommandLine => f.write_str("command line"),
+            Origin::Default => f.write_str("the default"),
         }
     }
 }

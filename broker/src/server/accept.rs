@@ -80,6 +80,8 @@ pub enum BindError {
 /// Listeners that are bound. They accept no connections yet.
 pub struct BoundListeners {
     pub(super) listeners: Vec<(String, SocketAddr, TcpListener)>,
+    /// A second socket for each listener on `localhost`, since clients may resolve that name to `::1`.
+    pub(super) ipv6_loopback: Vec<(String, SocketAddr, TcpListener)>,
     pub(super) certificates: Arc<Certificates>,
     pub(super) peers: Peers,
 }
@@ -93,6 +95,7 @@ impl BoundListeners {
         let certificates = Arc::new(Certificates::load(config, unix_ms())?);
         let peers = Peers::new(NodeDialers::new(config, certificates.clone())?);
         let mut listeners = Vec::with_capacity(config.listeners.len());
+        let mut ipv6_loopback = Vec::new();
         // Bind the client listeners first: a pipe uses the first one.
         for listener in config
             .listeners
@@ -102,9 +105,17 @@ impl BoundListeners {
             let bound = bind(listener, config.network.backlog)?;
             let address = bound.local_addr().map_err(|error| explain(listener, error))?;
             listeners.push((listener.name.clone(), address, bound));
+            let second = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
+            // Some machines have no IPv6.
+            if listener.host.eq_ignore_ascii_case("localhost")
+                && let Ok(bound) = bind_address(second, config.network.backlog)
+            {
+                ipv6_loopback.push((listener.name.clone(), second, bound));
+            }
         }
         Ok(BoundListeners {
             listeners,
+            ipv6_loopback,
             certificates,
             peers,
         })

@@ -64,7 +64,7 @@ mod tls;
 mod users;
 mod work_queue;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -160,7 +160,7 @@ impl Server {
         shared.certificates.check_settings_of(&driver);
         tasks.spawn(Arc::clone(&shared.certificates).watch(Arc::clone(&driver)));
         tasks.spawn(Arc::clone(&shared.jwks).run(Arc::clone(&driver)));
-        for (name, _, listener) in bound.listeners {
+        for (name, _, listener) in bound.listeners.into_iter().chain(bound.ipv6_loopback) {
             let accept = |listener| accept::accept(listener, name.as_str().into(), Arc::clone(&shared));
             match shared.port(&name).is_for_nodes {
                 true => tasks.spawn_on(accept(thread.adopt(listener)?), thread.handle()),
@@ -203,15 +203,25 @@ impl Server {
     /// The listeners for clients, with their addresses.
     fn client_listeners(&self) -> impl Iterator<Item = &(String, SocketAddr)> {
         let config = self.driver.config();
-        let cluster = &config.cluster;
-        // In a cluster, the listener between brokers is not for clients, unless it is the only one.
-        let is_between = |name: &str| !cluster.is_alone() && *name == *cluster.between_brokers.name;
-        let open = self
-            .addresses
+        let is_for_clients =
+            move |name: &str| config.client_listeners().any(|listener| listener.name == name);
+        self.addresses
             .iter()
-            .filter(|(name, _)| !cluster.is_for_nodes(name));
-        let (between, others): (Vec<_>, Vec<_>) = open.partition(|(name, _)| is_between(name));
-        if others.is_empty() { between } else { others }.into_iter()
+            .filter(move |(name, _)| is_for_clients(name))
+    }
+
+    /// The addresses at which a client needs no login. If brokers use such a listener too, a firewall may guard it, so it
+    /// counts only for this machine.
+    pub fn open_addresses(&self) -> Vec<IpAddr> {
+        let config = self.driver.config();
+        let open = config
+            .public_listeners()
+            .filter(|listener| !config.security.authenticates(&listener.name));
+        let address = |name: &str| {
+            let bound = self.client_listeners().find(|(own, _)| own == name);
+            bound.map_or(Ipv4Addr::LOCALHOST.into(), |(_, bound)| bound.ip())
+        };
+        open.map(|listener| address(&listener.name)).collect()
     }
 
     /// The users, for platform parts.
@@ -225,18 +235,18 @@ impl Server {
     /// Pipes for the clients of a platform part, through the listeners that they would use over the network.
     pub fn part_pipes(&self) -> PartPipes {
         let config = self.driver.config();
-        let pipe_to = |is_it: &dyn Fn(&str) -> bool| {
-            let found = self.client_listeners().find(|(name, _)| is_it(name));
-            found.map(|(name, bound)| Pipe::new(&self.shared, name, *bound))
-        };
         let security = &config.security;
-        let wants_certificate = |name: &str| accounts::wants_certificate(security, name);
-        let open = pipe_to(&|name| !security.sasl.contains_key(name) && !wants_certificate(name));
+        let pipe_to = |(name, bound): &(String, SocketAddr)| Pipe::new(&self.shared, name, *bound);
+        let open = self
+            .client_listeners()
+            .find(|(name, _)| !security.authenticates(name));
+        // A pipe has no client certificate.
+        let with_sasl = self.client_listeners().find(|(name, _)| {
+            security.sasl.contains_key(name) && !accounts::wants_certificate(security, name)
+        });
         PartPipes {
-            anonymous: open.map(|pipe| pipe.acting_for(Identity::anonymous())),
-            // A pipe has no client certificate.
-            users: pipe_to(&|name| security.sasl.contains_key(name) && !wants_certificate(name))
-                .map(Pipe::for_logins),
+            anonymous: open.map(|open| pipe_to(open).acting_for(Identity::anonymous())),
+            users: with_sasl.map(|listener| pipe_to(listener).for_logins()),
         }
     }
 

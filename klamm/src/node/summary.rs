@@ -10,6 +10,7 @@ use klamm_broker::config::{BrokerConfig, Listener};
 
 use crate::admin;
 use crate::parts::PortStatus;
+use crate::settings::load::LOOPBACK_LISTENER;
 
 /// Logs the summary. `bound` has the address of each listener, by its name.
 pub(crate) fn log(config: &BrokerConfig, bound: &[(String, SocketAddr)], admin_port: &PortStatus) {
@@ -18,6 +19,11 @@ pub(crate) fn log(config: &BrokerConfig, bound: &[(String, SocketAddr)], admin_p
             tracing::info!("clients connect to: {}", bootstrap_address(listener, *address));
             tracing::info!("advertised address: {}", advertised_address(listener, *address));
         }
+    }
+    if config.values.find("listeners").0 == Some(LOOPBACK_LISTENER) {
+        tracing::info!(
+            "to admit other machines: set listeners=PLAINTEXT://:9092, and add logins as in docs/operate/security.md"
+        );
     }
     if config.listeners.is_empty() {
         tracing::info!("clients connect to: the brokers, as this node is only a controller");

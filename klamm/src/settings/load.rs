@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
-use klamm_broker::config::{self, Assignment, LoadedConfig};
+use klamm_broker::config::{self, Assignment, LoadedConfig, Origin};
 
 use crate::settings;
+
+/// Where a broker listens that nobody has opened to the network.
+pub(crate) const LOOPBACK_LISTENER: &str = "PLAINTEXT://localhost:9092";
 
 /// Settings of the broker on the command line.
 #[derive(Debug, clap::Args)]
@@ -62,7 +65,7 @@ pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<Lo
     )?;
     let file_or_environment = !assignments.is_empty();
     if let (Some(cluster), Some(node)) = (&arguments.cluster, arguments.node) {
-        let cluster = settings::from_cluster(cluster, node)?;
+        let cluster = settings::from_cluster(cluster, node, container.is_own_image())?;
         let is_set = |set: &&Assignment| cluster.iter().any(|own| own.name == set.name);
         if let Some(set) = assignments.iter().find(is_set) {
             // Neither source may override the other: one has the addresses of the other nodes, and the other may
@@ -81,6 +84,23 @@ pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<Lo
     let has_no_listeners = assignments
         .iter()
         .all(|set| !matches!(set.name.as_str(), "listeners" | "advertised.listeners"));
+    // Only the published ports of a container are open, and a node has to be reached by those that it names.
+    let names_nodes = |set: &Assignment| {
+        matches!(
+            set.name.as_str(),
+            "controller.quorum.voters" | "controller.quorum.bootstrap.servers"
+        ) && !set
+            .value
+            .split(',')
+            .all(|node| config::is_loopback(host_of(node)))
+    };
+    if has_no_listeners && !container.is_own_image() && !assignments.iter().any(names_nodes) {
+        assignments.push(Assignment {
+            name: "listeners".to_owned(),
+            value: LOOPBACK_LISTENER.to_owned(),
+            origin: Origin::Default,
+        });
+    }
     // Kafka advertises the machine's name. Without settings from a file or variables, clients should rather connect to the
     // address that they already used; for a container with only a published port, that is the container's host.
     // Other nodes have used no address yet, so a node of a cluster always needs the name.
@@ -153,6 +173,12 @@ impl Container {
     pub(crate) fn is_own_image(&self) -> bool {
         self.advertised_host.is_some()
     }
+}
+
+/// The host of `[ID@]HOST:PORT`. An empty list names no other machine.
+fn host_of(node: &str) -> &str {
+    let address = node.trim().rsplit('@').next().unwrap_or_default();
+    address.rsplit_once(':').map_or("localhost", |(host, _)| host)
 }
 
 fn hostname() -> Option<String> {
@@ -230,6 +256,39 @@ mod tests {
         };
         let config = load(&arguments, &container).unwrap().config;
         assert_eq!(config.listeners[0].advertised_host, hostname());
+    }
+
+    #[test]
+    fn only_a_setting_or_the_image_opens_a_node_to_the_network() {
+        let host = |overrides: &[&str], image: Option<&str>| {
+            let container = Container {
+                settings: Vec::new(),
+                advertised_host: image.map(str::to_owned),
+                cluster_id: None,
+                new_cluster_id: None,
+                takes_over: false,
+            };
+            let arguments = SettingsArgs {
+                overrides: overrides.iter().map(ToString::to_string).collect(),
+                ..SettingsArgs::in_file(None)
+            };
+            load(&arguments, &container)
+                .unwrap()
+                .config
+                .listeners
+                .remove(0)
+                .host
+        };
+        let broker = "process.roles=broker";
+        assert_eq!(host(&[], None), "localhost");
+        assert_eq!(
+            host(&[broker, "controller.quorum.voters=9@[::1]:9093"], None),
+            "localhost"
+        );
+        assert_eq!(host(&[], Some("localhost")), "");
+        assert_eq!(host(&["listeners=PLAINTEXT://:9092"], None), "");
+        assert_eq!(host(&["advertised.listeners=PLAINTEXT://box:9092"], None), "");
+        assert_eq!(host(&[broker, "controller.quorum.voters=9@box:9093"], None), "");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) use data::{has_data, keep_data};
-use klamm_broker::config::{Assignment, Origin};
+use klamm_broker::config::{Assignment, Origin, is_loopback};
 use klamm_support::properties;
 use klamm_support::properties::Property;
 use names::setting_name;
@@ -105,11 +105,16 @@ pub(crate) fn from_environment(variables: impl Iterator<Item = (String, String)>
     assignments
 }
 
-/// The settings for `--cluster` and `--node`: node `node` of several with these client addresses.
+/// The settings for `--cluster` and `--node`: node `node` of several with these client addresses. A node whose own
+/// address is on loopback listens only there, unless it is `in_container`.
 ///
 /// # Errors
 /// A description of the invalid option.
-pub(crate) fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>, String> {
+pub(crate) fn from_cluster(
+    cluster: &str,
+    node: usize,
+    in_container: bool,
+) -> Result<Vec<Assignment>, String> {
     let parsed = cluster.split(',').map(|address| {
         let (host, port) = address.trim().rsplit_once(':')?;
         let port: u16 = port.parse().ok().filter(|port| *port < u16::MAX)?;
@@ -133,13 +138,18 @@ pub(crate) fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>
         let count = addresses.len();
         format!("--node {node}: the cluster has nodes 1 to {count}")
     })?;
+    let bound = if is_loopback(host) && !in_container {
+        host
+    } else {
+        ""
+    };
     let voters = (1..).zip(&addresses);
     let voters = voters.map(|(id, (host, port))| format!("{id}@{host}:{}", port + 1));
     let settings = [
         ("node.id", node.to_string()),
         (
             "listeners",
-            format!("PLAINTEXT://:{port},CONTROLLER://:{}", port + 1),
+            format!("PLAINTEXT://{bound}:{port},CONTROLLER://{bound}:{}", port + 1),
         ),
         ("advertised.listeners", format!("PLAINTEXT://{host}:{port}")),
         ("controller.quorum.voters", voters.collect::<Vec<_>>().join(",")),
@@ -249,11 +259,15 @@ mod tests {
     fn a_cluster_is_named_in_one_line_that_is_the_same_for_every_node() {
         let cluster = "a:9092,b:9092,localhost:9192";
         let value = |node: usize, name: &str| {
-            let settings = from_cluster(cluster, node).unwrap();
+            let settings = from_cluster(cluster, node, false).unwrap();
             let found = settings.iter().find(|set| set.name == name);
             found.unwrap().value.clone()
         };
-        assert_eq!(value(3, "listeners"), "PLAINTEXT://:9192,CONTROLLER://:9193");
+        assert_eq!(value(2, "listeners"), "PLAINTEXT://:9092,CONTROLLER://:9093");
+        assert_eq!(
+            value(3, "listeners"),
+            "PLAINTEXT://localhost:9192,CONTROLLER://localhost:9193"
+        );
         assert_eq!(value(2, "advertised.listeners"), "PLAINTEXT://b:9092");
         for node in 1..=3 {
             let voters = value(node, "controller.quorum.voters");
@@ -265,7 +279,7 @@ mod tests {
             ("a,b", 1, "HOST:PORT"),
             ("a:9092,b:9092,a:9093", 2, "leave a gap"),
         ] {
-            assert!(from_cluster(cluster, node).unwrap_err().contains(words));
+            assert!(from_cluster(cluster, node, false).unwrap_err().contains(words));
         }
     }
 

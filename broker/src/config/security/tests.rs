@@ -132,6 +132,7 @@ fn super_users_may_have_commas_in_their_names_and_old_authorizers_are_ours() {
         super_users: vec!["User:CN=a,O=b".into(), "User:admin".into()],
         allow_everyone: true,
         reserved_topics: ReservedTopics::default(),
+        has_peers: false,
     };
     assert_eq!(config.authorizer, Some(expected));
     assert!(config.warnings[0].contains("gone since Kafka 4.0"));
@@ -203,6 +204,21 @@ fn an_open_controller_beside_a_listener_with_logins_gets_a_warning() {
     assert!(warnings("LOCKED://:9092,CONTROLLER://:9093").contains("CONTROLLER asks for no login"));
     assert_eq!(warnings("LOCKED://:9092,CONTROLLER://127.0.0.1:9093"), "");
     assert_eq!(warnings("OPEN://:9092,CONTROLLER://:9093"), "");
+}
+
+#[test]
+fn an_open_controller_whose_protocol_nobody_has_chosen_is_refused() {
+    let outcome = |listeners| {
+        configure(&[
+            ("listeners", listeners),
+            ("controller.listener.names", "CONTROLLER"),
+            ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
+        ])
+    };
+    let refusal = outcome("SASL_PLAINTEXT://:9092,CONTROLLER://:9093").unwrap_err();
+    assert!(refusal.contains("add CONTROLLER:PLAINTEXT"), "{refusal}");
+    assert!(outcome("SASL_PLAINTEXT://:9092,CONTROLLER://localhost:9093").is_ok());
+    assert!(outcome("PLAINTEXT://:9092,CONTROLLER://:9093").is_ok());
 }
 
 const STRIMZI: &str = "oauth.jwks.endpoint.uri='https://id/keys' oauth.valid.issuer.uri='https://id'";

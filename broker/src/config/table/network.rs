@@ -5,8 +5,9 @@ use crate::config::setting::{Setting, int, list, list_or_null, long, string, str
 
 pub(super) const SETTINGS: &[Setting] = &[
     list("listeners", "PLAINTEXT://:9092").doc(
-        "Addresses to listen on, as NAME://host:port, comma-separated. No host means every address \
-              of the machine, port 0 a free one that the log names.",
+        "Addresses to listen on, as NAME://host:port, comma-separated. No host means every address of the machine, port 0 \
+         a free one that the log names. If advertised.listeners is unset too, a single node outside the image listens \
+         only on localhost.",
     ),
     list_or_null("advertised.listeners").doc(
         "What clients are told to connect to, in the form of listeners. Unset, it is what \
