@@ -19,10 +19,15 @@ The kubelet has no client certificate, so it cannot probe a listener that requir
 {{- if and (eq $name "admin") (hasKey $settings $setting) (not $found) }}
 {{- fail "settings: klamm.admin.listeners needs a listener for the probes: on all addresses, as in https://:9644, and with http if klamm.http.truststore.location requires client certificates" }}
 {{- end }}
-{{- $listener := append $found (printf "http://:%s" (last $row)) | first | splitList ":" }}
+{{- $listener := append $found (printf "%s://:%s" (eq $name "admin" | ternary "http" (include "klamm.httpScheme" $)) (last $row)) | first | splitList ":" }}
 {{- $ports = append $ports (dict "name" $name "port" (last $listener) "scheme" (first $listener | upper)) }}
 {{- end }}
 {{- toJson $ports }}
+{{- end }}
+{{- /* The scheme of a part's port without a setting. It takes the passwords of the listeners, so it has TLS if they all have. */ -}}
+{{- define "klamm.httpScheme" -}}
+{{- $isExternalPlain := and (include "klamm.external" .) (not (hasSuffix "SSL" .Values.external.protocol)) }}
+{{- and (hasSuffix "SSL" (include "klamm.clientProtocol" .)) (not $isExternalPlain) | ternary "https" "http" }}
 {{- end }}
 {{- /* The scheme of the admin port. */ -}}
 {{- define "klamm.probeScheme" -}}

@@ -58,6 +58,12 @@ data:
   {{- if and (eq $nodeLogin "used") (ne (include "klamm.clientProtocol" $) "PLAINTEXT") }}
   {{- $_ := set $own "klamm.http.users" "klamm-node:${pod:NODE_PASSWORD}" }}
   {{- end }}
+  {{- /* Written out, since a broker would also look at the spare listeners of nodeLogin. */}}
+  {{- if eq (include "klamm.httpScheme" $) "https" }}
+  {{- range $part, $port := dict "registry" 8081 "proxy" 8082 "connect" 8083 "sql" 8088 "table" 8181 }}
+  {{- $_ := set $own (printf "klamm.%s.listeners" $part) (printf "https://:%v" $port) }}
+  {{- end }}
+  {{- end }}
   {{- $all := $own }}
   {{- range $setting, $value := $.Values.settings }}
   {{- if not (kindIs "invalid" $value) }}
