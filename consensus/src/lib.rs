@@ -61,7 +61,7 @@ pub use output::{MetadataOutput, PeerRequest};
 pub use partition_index::BrokerLoad;
 pub use peers::{PeerRejection, QuorumMessages};
 pub use quorum::LogEntry;
-pub use recovery::{QuorumRecovery, RETIRED_DIRECTORIES, RecoveryError};
+pub use recovery::{QuorumRecovery, RETIRED_DIRECTORIES, RecoveryError, stored_image};
 pub use replay::replay;
 pub use replay_error::ReplayError;
 pub use reports::{

@@ -69,6 +69,12 @@ struct SurvivorState {
     written_ms: Option<i64>,
 }
 
+/// The metadata that a voter has in the log directory `dir`; `None` if it cannot be read. Nothing is changed or locked.
+pub fn stored_image(fs: &dyn Fs, dir: &Path) -> Option<MetadataImage> {
+    let stored = SurvivorState::read(fs, &dir.join(METADATA_DIR));
+    stored.ok().map(|stored| stored.image)
+}
+
 impl QuorumRecovery {
     /// Plans the recovery of the log directory `dir`, whose id is `directory_id`, and only reads. `kept` names other members
     /// whose disks have survived too: they lose their votes, and keep their replicas.

@@ -603,7 +603,7 @@ fn users_and_rules_are_made_and_deleted() {
         PORT,
         "klamm.http.users=ops:secret",
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "super.users=User:ANONYMOUS",
+        "super.users=User:ops",
     ]);
     let console = Console::of(&broker);
     let set = console.call("PUT /api/v1/users/bob", OPS, &json!({ "password": "builder" }));
@@ -650,14 +650,17 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     let has_chart = |headers: &str| !text("/history?group=hidden-group", headers).contains("null");
     // A request through a proxy counts as one from another machine.
     let remote = "X-Forwarded-For: 192.0.2.1\r\n";
-    assert_eq!(has_names(remote), [true; 2], "no rule says otherwise yet");
+    assert_eq!(has_names(""), [true; 2], "no rule says otherwise yet");
+    assert_eq!(has_names(remote), [false; 2], "no listener admits it");
     let began = std::time::Instant::now();
     while !has_chart("") {
         assert!(began.elapsed() < PATIENCE, "the first sample is taken");
     }
 
     klamm(&broker, "acl allow ANONYMOUS all --cluster", "");
-    assert_eq!((has_names(remote), has_names(&alice)), ([true; 2], [false; 2]));
+    assert_eq!((has_names(""), has_names(&alice)), ([true; 2], [false; 2]));
+    klamm(&broker, "acl allow ANONYMOUS describe --cluster", "");
+    assert_eq!(has_names(remote), [true; 2], "a rule names exactly this right");
     klamm(&broker, "acl allow bob describe --group hidden-group", "");
     assert!(!has_chart(&alice));
     klamm(&broker, "acl allow alice describe --group hidden-group", "");
@@ -666,16 +669,16 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     let deny = json!({ "permission": "deny", "principal": "ANONYMOUS", "operation": "describe", "resource": "cluster" });
     klamm(&broker, "acl allow alice alter --cluster", "");
     assert!(console.call("POST /api/v1/rules", &alice, &deny).status < 300);
-    assert_eq!((has_names(remote), has_names("")), ([false; 2], [true; 2]));
+    assert_eq!((has_names(remote), has_names("")), ([false; 2], [false; 2]));
     assert!(!has_chart(remote));
-    klamm(&broker, "acl allow bob describe --topic hidden-topic", "");
+    klamm(&broker, "acl allow alice describe --topic hidden-topic", "");
     let has_traffic = |headers| !text("/history/traffic?topic=hidden-topic", headers).contains("null");
-    assert_eq!([remote, ""].map(has_traffic), [false, true]);
+    assert_eq!([remote, "", &alice].map(has_traffic), [false, false, true]);
     assert!(text("/metrics", remote).contains("klamm_produced_records_total"));
     assert!(text("/metrics", remote).contains("klamm_names_hidden 1"));
     assert!(text("/health/ready", remote).contains("KlammNamesHidden"));
-    assert!(!text("/health/ready", "").contains("KlammNamesHidden"));
-    broker.next_line_with("a scrape from another machine gets no series");
+    assert!(!text("/health/ready", &alice).contains("KlammNamesHidden"));
+    broker.next_line_with("a scrape gets no series");
 }
 
 /// [`Console::call`] compares each response with the description; the other tests do that for changes.
@@ -687,7 +690,7 @@ fn every_response_to_a_get_is_as_openapi_describes_it() {
         "klamm.sql.listeners=http://127.0.0.1:0",
         "klamm.connect.listeners=http://127.0.0.1:0",
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "super.users=User:ANONYMOUS",
+        "super.users=User:ANONYMOUS;User:ops",
         "group.initial.rebalance.delay.ms=0",
     ]);
     let console = Console::of(&broker);

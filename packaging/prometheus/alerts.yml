@@ -523,13 +523,6 @@ groups:
           summary: "{{ $labels.instance }} gives Prometheus no series with names: alerts about lag, connectors and queries stay silent."
           advice: "Scrape as one of klamm.metrics.users, or allow ANONYMOUS to describe the cluster from Prometheus's address."
 
-      - alert: KlammLoginBypassesAcls
-        expr: klamm_acl_bypass_settings > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A login of the HTTP ports of {{ $labels.instance }} has all rights in Connect and SQL, whatever the ACLs say."
-          advice: "/health names the setting. Move monitoring to klamm.metrics.users, give the other users ACLs, and set klamm.http.acls=true."
-
       - alert: KlammQueryDropsRows
         # The second gauge outlasts a restart.
         expr: >-

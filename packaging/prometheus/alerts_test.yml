@@ -497,17 +497,6 @@ tests:
         exp_samples:
           - { labels: '{alertname="KlammSecretNotApplied"}', value: 1 }
 
-  - name: a login that gets round the ACLs
-    interval: 1m
-    input_series:
-      - { series: 'klamm_acl_bypass_settings{instance="a"}', values: "1x5" }
-      - { series: 'klamm_acl_bypass_settings{instance="b"}', values: "0x5" }
-    promql_expr_test:
-      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
-        eval_time: 1m
-        exp_samples:
-          - { labels: '{alertname="KlammLoginBypassesAcls", instance="a"}', value: 1 }
-
   - name: backups that go on without a partition
     interval: 1m
     input_series:

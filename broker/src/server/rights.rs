@@ -13,15 +13,24 @@ use super::driver::Driver;
 pub struct AccessChecker(pub(super) Arc<Driver>);
 
 impl AccessChecker {
-    /// Whether a user may do this from an address. Without an authorizer, every user may do everything.
-    pub fn allow(
-        &self,
-        user: &str,
-        from: IpAddr,
-        operation: Operation,
-        resource: (ResourceType, &str),
-    ) -> bool {
-        self.permit(&Identity::user(user), from, operation, resource)
+    /// Whether there is an authorizer.
+    pub fn has_acls(&self) -> bool {
+        self.0.config().security.authorizer.is_some()
+    }
+
+    /// Whether a user may write to at least one topic.
+    pub fn writes_anywhere(&self, identity: &Identity, from: IpAddr) -> bool {
+        let (config, image) = (self.0.config(), self.0.image());
+        let (rules, principals) = (&image.security.acls, identity.principals());
+        config.security.authorizer.as_ref().is_none_or(|authorizer| {
+            authorizer.is_super(identity)
+                || authorizer.allows(&rules.authorize_any(
+                    principals,
+                    from,
+                    Operation::Write,
+                    ResourceType::Topic,
+                ))
+        })
     }
 
     /// Whether there is an authorizer, and this is one of its super users.
@@ -44,7 +53,7 @@ impl AccessChecker {
         config.security.authorizer.is_some() && rules.names(identity.principals(), from, operation, resource)
     }
 
-    /// [`AccessChecker::allow`] for a user with groups.
+    /// Whether a user may do this from an address. Without an authorizer, every user may do everything.
     pub fn permit(
         &self,
         identity: &Identity,

@@ -26,7 +26,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use klamm_broker::server::{AccessChecker, BrokerMetrics, Observer};
+use klamm_broker::server::{BrokerMetrics, Observer};
 use klamm_client::Options;
 use klamm_http::{CachedValue, ListWork, PlatformService, WorkStatus, origin};
 use klamm_support::clock::unix_ms;
@@ -47,7 +47,7 @@ use self::metrics::partitions::PartitionMetrics;
 use self::metrics::process::IdleMeter;
 use self::metrics::{history, traffic};
 use self::standby::{MirrorReports, MirrorStatus};
-use self::viewer::Viewers;
+pub(crate) use self::viewer::Viewers;
 use crate::primary_hold::PrimaryHold;
 
 /// The setting with the listeners.
@@ -79,7 +79,7 @@ struct Sources {
 /// `ports_opened` is set.
 pub(crate) fn part(
     observer: Observer,
-    rights: AccessChecker,
+    viewers: Viewers,
     parts: Arc<[ListWork]>,
     options: Options,
     peers: AdminPeers,
@@ -93,7 +93,7 @@ pub(crate) fn part(
         others: OtherBrokers::new(options),
         mirrors: MirrorReports::default(),
         hold,
-        viewers: Viewers::new(rights),
+        viewers,
         idle_meter: IdleMeter::default(),
     };
     let history = History::default();

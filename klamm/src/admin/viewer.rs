@@ -4,30 +4,33 @@
 //!
 //! | caller | sees |
 //! |---|---|
-//! | a user of the port, such as one of `klamm.metrics.users` | all names |
-//! | a user of the brokers, also in a session of the console | all names if that user may describe the cluster, which shows them in Kafka too |
-//! | on this machine | all names |
-//! | any other | all names if `User:ANONYMOUS` may describe the cluster from that address |
+//! | one of `klamm.metrics.users`, or any user if there is no authorizer | all names |
+//! | any other user, also `User:ANONYMOUS` where a listener admits it | all names if that user may describe the cluster, which shows them in Kafka too |
+//! | a stranger, whom no listener admits | all names if the broker has no logins, or an ACL names that right of `User:ANONYMOUS` |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::request::Parts;
 use klamm_broker::server::AccessChecker;
-use klamm_http::{Account, MonitoringOnly, Peer, User, origin};
+use klamm_http::{Account, MonitoringOnly, Peer, Stranger, User};
+use klamm_security::Identity;
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
-/// Decides which callers see names, by the access rules; without an authorizer, every caller sees everything.
+/// Decides which callers see names, by the access rules.
 #[derive(Clone)]
 pub(crate) struct Viewers {
     rights: AccessChecker,
+    /// Whether the broker has logins or ACLs.
+    has_logins: bool,
     has_warned: Arc<AtomicBool>,
 }
 
 impl Viewers {
-    pub(crate) fn new(rights: AccessChecker) -> Viewers {
+    pub(crate) fn new(rights: AccessChecker, has_logins: bool) -> Viewers {
         Viewers {
             rights,
+            has_logins,
             has_warned: Arc::default(),
         }
     }
@@ -46,43 +49,42 @@ impl Viewers {
 
     /// Whether the caller may read a topic, and so may know the position of one of its records.
     pub(crate) fn reads_topic(&self, head: &Parts, topic: &str) -> bool {
-        let resource = (ResourceType::Topic, topic);
-        if head.extensions.get::<User>().is_some() {
-            return head.extensions.get::<MonitoringOnly>().is_none();
-        }
-        if let Some(account) = head.extensions.get::<Account>() {
-            return account.may(Operation::Read, resource);
-        }
-        head.extensions.get::<Peer>().is_some_and(|peer| {
-            let from = peer.address.ip().to_canonical();
-            self.rights.allow("ANONYMOUS", from, Operation::Read, resource)
-        })
+        head.extensions.get::<MonitoringOnly>().is_none()
+            && self.may(head, Operation::Read, (ResourceType::Topic, topic))
     }
 
     /// An alert about lag is silent without its series, so the log says why they are missing.
     pub(crate) fn warn_once(&self) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "a scrape from another machine gets no series of topics, groups and clients, as it has no right to \
+                "a scrape gets no series of topics, groups and clients, as it has no right to \
                  their names: set klamm.metrics.users, or run `klamm acl allow ANONYMOUS describe --cluster --host ADDRESS`"
             );
         }
     }
 
     fn describes(&self, head: &Parts, resource: (ResourceType, &str)) -> bool {
-        if head.extensions.get::<User>().is_some() {
-            return true;
+        self.may(head, Operation::Describe, resource)
+    }
+
+    fn may(&self, head: &Parts, operation: Operation, resource: (ResourceType, &str)) -> bool {
+        if let Some(account) = head.extensions.get::<Account>() {
+            return account.may(operation, resource);
         }
         let Some(peer) = head.extensions.get::<Peer>() else {
             return false;
         };
-        let from = peer.address.ip().to_canonical();
-        if let Some(account) = head.extensions.get::<Account>() {
-            return account.may(Operation::Describe, resource);
-        }
-        origin::is_local(from, &head.uri, &head.headers)
-            || self
+        let is_stranger = head.extensions.get::<Stranger>().is_some() && self.has_logins;
+        match head.extensions.get::<User>() {
+            Some(_) => true,
+            // The nodes may be ANONYMOUS to each other, and so a super user.
+            None if is_stranger => {
+                self.rights
+                    .name(&Identity::anonymous(), peer.address.ip(), operation, resource)
+            }
+            None => self
                 .rights
-                .allow("ANONYMOUS", from, Operation::Describe, resource)
+                .permit(&Identity::anonymous(), peer.address.ip(), operation, resource),
+        }
     }
 }

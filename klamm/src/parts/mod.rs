@@ -8,6 +8,7 @@
 mod dialer;
 mod features;
 mod part_server;
+pub(crate) mod port_listeners;
 mod port_users;
 #[cfg(feature = "proxy")]
 mod proxy;
@@ -29,10 +30,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) use features::missing_command;
-use klamm_broker::config::{BrokerConfig, SecurityProtocol};
+use klamm_broker::config::BrokerConfig;
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
-use klamm_http::{BrokerAuth, Limits, PlatformService, SessionAuth, Settings, Tls, parse_listeners};
+use klamm_http::{
+    Admission, BrokerAuth, Limits, OpenAddresses, PlatformService, SessionAuth, Settings, parse_listeners,
+};
 use klamm_protocol::Str;
 use klamm_protocol::standby::CLIENT_ID;
 pub(crate) use part_server::PortStatus;
@@ -49,8 +52,6 @@ use tokio::sync::SetOnce;
 use self::part_server::{PartConfig, PartServer};
 use self::port_users::PortUsers;
 use crate::admin;
-use crate::admin::health::acl_bypass;
-use crate::admin::health::acl_bypass::AclBypass;
 use crate::primary_hold::PrimaryHold;
 
 /// The users of the broker in this process; `None` if a part does not use them.
@@ -104,7 +105,8 @@ const PART_DEFINITIONS: &[PartDefinition] = &[
 pub(crate) struct PartsPlan {
     admin: Settings,
     admin_peers: admin::AdminPeers,
-    bypasses: Vec<AclBypass>,
+    /// Whether `klamm.http.keystore.location` is set.
+    has_own_keystore: bool,
     parts: Vec<(&'static PartDefinition, Settings)>,
     #[cfg(feature = "proxy")]
     proxies: proxy::ProxyPlan,
@@ -124,8 +126,7 @@ pub(crate) struct PartsPlan {
     sessions: klamm_console::SessionConfig,
 }
 
-/// Reads which parts to start, and their settings. In a container, only published ports are reachable, so parts whose
-/// default is loopback listen on every address.
+/// Reads which parts to start, and their settings.
 ///
 /// # Errors
 /// An invalid setting.
@@ -136,22 +137,10 @@ pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPla
     }
     let set = |name| values.find(name).0.filter(|value| !value.trim().is_empty());
     let users = PortUsers::read(config)?;
-    let tls = set("klamm.http.keystore.location").map(|keystore| Tls {
-        keystore: PathBuf::from(keystore),
-        truststore: set("klamm.http.truststore.location").map(PathBuf::from),
-    });
     let settings = |name| {
-        let listeners = parse_listeners(set(name).unwrap_or_default());
-        let mut listeners = listeners.map_err(|problem| format!("{name}: {problem}"))?;
-        if in_container && values.set(name).is_none() {
-            listeners.iter_mut().for_each(|listener| listener.host.clear());
-        }
         Ok::<_, String>(Settings {
-            listeners,
-            tls: tls.clone(),
             users: users.of_parts.clone(),
-            // The admin port has rules of its own.
-            local_only: name != admin::LISTENERS && requires_login(config),
+            ..port_listeners::read(config, name, in_container)?
         })
     };
     let mut parts = Vec::new();
@@ -173,17 +162,24 @@ pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPla
         "klamm.http.truststore.location",
         "ssl.truststore.location",
     ];
+    // Other nodes may show the same key.
+    let shared_key = admin
+        .tls
+        .as_ref()
+        .filter(|tls| tls.store_password.is_none() && set(stores[0]).is_none());
     let fixed = admin.listeners.iter().filter(|listener| listener.port != 0);
     let admin_peers = admin::AdminPeers {
         listed: peers.map_err(|problem| format!("klamm.admin.peers: {problem}"))?,
         // Problems have the names of topics and groups, so TLS is preferred.
         own: fixed.min_by_key(|listener| !listener.tls).cloned(),
-        trusted: stores.into_iter().filter_map(set).map(PathBuf::from).collect(),
+        trusted: (stores.into_iter().filter_map(set).map(PathBuf::from))
+            .chain(shared_key.map(|tls| tls.keystore.clone()))
+            .collect(),
     };
     Ok(PartsPlan {
         admin,
         admin_peers,
-        bypasses: users.bypasses.clone(),
+        has_own_keystore: set("klamm.http.keystore.location").is_some(),
         parts,
         #[cfg(feature = "proxy")]
         proxies: proxy::plan(config, settings)?,
@@ -207,17 +203,16 @@ pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPla
     })
 }
 
-/// Whether clients of the broker need a login. A request without a user has all rights in the parts, so the parts must
-/// not let clients bypass the login.
-fn requires_login(config: &BrokerConfig) -> bool {
-    let between = &config.cluster.between_brokers.name;
-    let is_shared = config.listeners.iter().all(|listener| listener.name == *between);
-    let mut check_clients = config
-        .listeners
-        .iter()
-        .filter(|listener| is_shared || listener.name != *between);
-    config.security.authorizer.is_some()
-        || check_clients.all(|listener| listener.protocol != SecurityProtocol::Plaintext)
+/// The admission of a port. One that gives all rights to everybody ignores the credentials of Kafka users, since those
+/// could only take rights away.
+fn admission_of(port: &Settings, of_broker: &Admission) -> Admission {
+    let checks_logins = |brokers: &Arc<dyn BrokerAuth>| {
+        brokers.has_acls() || port.users.is_some() || !of_broker.open.are_all()
+    };
+    Admission {
+        brokers: of_broker.brokers.clone().filter(checks_logins),
+        ..of_broker.clone()
+    }
 }
 
 /// The HTTP servers of a running broker: its admin port, and the parts.
@@ -254,7 +249,7 @@ impl PartsPlan {
     /// Whether there is a key store for HTTP, but only listeners without TLS.
     fn has_unused_keystore(&self) -> bool {
         let mut listeners = self.servers().flat_map(|settings| &settings.listeners);
-        self.admin.tls.is_some() && !listeners.any(|listener| listener.tls)
+        self.has_own_keystore && !listeners.any(|listener| listener.tls)
     }
 
     /// Opens the listeners. If one fails, that is logged, and the others and the broker continue.
@@ -265,7 +260,6 @@ impl PartsPlan {
                  as in klamm.admin.listeners=https://:9644"
             );
         }
-        acl_bypass::publish(self.bypasses);
         let has_logins = server.logins().exist();
         if self.is_console_open && has_logins {
             tracing::warn!("klamm.console.open has no effect, as the broker has logins or ACLs");
@@ -273,6 +267,11 @@ impl PartsPlan {
         // Stored queries and connectors keep their owners, whatever the settings are now.
         let owners: BrokerUsers = Some(Arc::new(users::Users::of(server)));
         let brokers = owners.clone().filter(|_| has_logins && self.is_broker);
+        let of_broker = Admission {
+            brokers: brokers.clone(),
+            open: OpenAddresses(server.open_addresses()),
+            ..Admission::default()
+        };
         let pipe = server.pipe();
         let hold = PrimaryHold::start(server.observer(), client_options(&pipe, CLIENT_ID));
         let connections = self.connections;
@@ -284,9 +283,7 @@ impl PartsPlan {
         let start = |(definition, settings): (&'static PartDefinition, Settings)| {
             let part = match definition.listeners {
                 #[cfg(feature = "registry")]
-                listeners if listeners == REGISTRY.listeners => {
-                    registry.part(Some(Arc::new(schemas::TopicRights(server.rights()))))
-                }
+                listeners if listeners == REGISTRY.listeners => registry.part(),
                 listeners => {
                     let (owners, state_dir) = (owners.clone(), self.state_dir.clone());
                     let options = client_options(&pipe, definition.client_id);
@@ -309,7 +306,7 @@ impl PartsPlan {
         let ports_opened = Arc::new(SetOnce::new());
         let admin = admin::part(
             server.observer(),
-            server.rights(),
+            admin::Viewers::new(server.rights(), has_logins),
             work,
             client_options(&pipe, "klamm-admin"),
             self.admin_peers,
@@ -347,15 +344,20 @@ impl PartsPlan {
         let mut admin_port = PortStatus::Off;
         for (settings, mut part, setting) in admin.into_iter().chain(parts) {
             part.limits.connections = part.limits.connections.min(connections);
-            // A port that is open to all ignores credentials: they could only take rights away.
-            let has_users = setting == admin::LISTENERS || settings.local_only || settings.users.is_some();
+            let admission = match setting {
+                // Its probes, metrics without names and sign-in page are for everybody.
+                admin::LISTENERS => Admission {
+                    serves_strangers: true,
+                    sessions: sessions.clone(),
+                    ..of_broker.clone()
+                },
+                _ => admission_of(&settings, &of_broker),
+            };
             let requested = PartConfig {
-                brokers: brokers.clone().filter(|_| has_users),
+                admission,
                 settings: port_users::admit_programs(settings, setting),
                 part,
                 setting,
-                origins: Vec::new(),
-                sessions: sessions.clone().filter(|_| setting == admin::LISTENERS),
             };
             let opened = PartServer::open(requested, self.cluster.as_deref()).await;
             if setting == admin::LISTENERS {
@@ -367,13 +369,14 @@ impl PartsPlan {
         for (settings, mut part, setting) in self.proxies.start(server, &brokers, &registry) {
             part.limits.connections = part.limits.connections.min(connections);
             let requested = PartConfig {
-                // A caller without a login has only the rights of a client without one, so credentials always count.
-                brokers: brokers.clone(),
+                // Consumer instances belong to their users, so credentials always count.
+                admission: Admission {
+                    origins: self.proxies.origins.clone(),
+                    ..of_broker.clone()
+                },
                 settings,
                 part,
                 setting,
-                origins: self.proxies.origins.clone(),
-                sessions: None,
             };
             servers.push(PartServer::open(requested, self.cluster.as_deref()).await);
         }
@@ -381,7 +384,7 @@ impl PartsPlan {
         #[cfg(feature = "tables")]
         let tables = self.tables.map(|planned| {
             let port = tables::CatalogAccess {
-                brokers,
+                admission: of_broker,
                 connections,
                 cluster: self.cluster,
             };

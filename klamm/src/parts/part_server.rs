@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use klamm_broker::config::ClusterConfig;
 use klamm_client::producer::murmur2;
-use klamm_http::{BrokerAuth, HttpServer, Listener, OpenError, PlatformService, SessionAuth, Settings};
+use klamm_http::{Admission, HttpServer, Listener, OpenError, PlatformService, Settings};
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
@@ -33,13 +33,14 @@ pub(crate) fn cluster_name(cluster: &ClusterConfig, is_console_open: bool) -> Op
 }
 
 /// Every user of the machine can read this name, so it includes the users' names but not their passwords.
-fn claim_name(cluster: &str, settings: &Settings, has_brokers_users: bool) -> String {
+fn claim_name(cluster: &str, settings: &Settings, admission: &Admission) -> String {
     let wants_certificates = settings.tls.as_ref().is_some_and(|tls| tls.truststore.is_some());
+    let brokers = admission.brokers.as_ref();
     let logins = (
         &settings.users,
-        settings.local_only,
+        brokers.is_some_and(|brokers| brokers.has_acls()),
         wants_certificates,
-        has_brokers_users,
+        brokers.is_some(),
     );
     let ports = format!("{:?} {logins:?}", settings.listeners);
     let [cluster, ports] = [cluster, &ports].map(|text| murmur2(text.as_bytes()));
@@ -48,15 +49,11 @@ fn claim_name(cluster: &str, settings: &Settings, has_brokers_users: bool) -> St
 
 /// A part, and the settings of its HTTP listeners.
 pub(crate) struct PartConfig {
-    pub brokers: Option<Arc<dyn BrokerAuth>>,
+    pub admission: Admission,
     pub settings: Settings,
     pub part: PlatformService,
     /// The name of the setting with the listeners.
     pub setting: &'static str,
-    /// The web pages that may use it.
-    pub origins: Vec<String>,
-    /// The console's sessions.
-    pub sessions: Option<Arc<dyn SessionAuth>>,
 }
 
 /// Whether a part's ports are open.
@@ -94,14 +91,14 @@ impl PartServer {
         let output = Vec::from_iter(listeners.iter().map(ToString::to_string)).join(",");
         let cluster = cluster.filter(|_| listeners.iter().any(|listener| listener.port != 0));
         // A console with single sign-on must not pass to a node that has none.
-        let sign_on = if (requested.sessions.as_ref()).is_some_and(|sessions| sessions.has_sign_in_page()) {
-            " sign-on"
-        } else {
-            ""
-        };
+        let sign_on =
+            if (requested.admission.sessions.as_ref()).is_some_and(|sessions| sessions.has_sign_in_page()) {
+                " sign-on"
+            } else {
+                ""
+            };
         let cluster = cluster.map(|cluster| format!("{cluster}{sign_on}"));
-        let name =
-            cluster.map(|cluster| claim_name(&cluster, &requested.settings, requested.brokers.is_some()));
+        let name = cluster.map(|cluster| claim_name(&cluster, &requested.settings, &requested.admission));
         let first_status;
         let served = match name.map(|name| (UnixListener::bind(&name), name)) {
             Some((Err(error), name)) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -171,15 +168,7 @@ impl PartConfig {
                 ..PlatformService::new(self.part.name, self.part.router.clone(), self.part.refuse)
             };
             tries -= 1;
-            match HttpServer::open_with_sessions(
-                self.sessions.clone(),
-                self.origins.clone(),
-                self.brokers.clone(),
-                self.settings.clone(),
-                part,
-            )
-            .await
-            {
+            match HttpServer::open_with(self.admission.clone(), self.settings.clone(), part).await {
                 Ok(server) => return Some(server),
                 Err(OpenError::InUse { .. }) if tries > 0 => sleep(PAUSE).await,
                 Err(error) => {
@@ -194,25 +183,67 @@ impl PartConfig {
 
 #[cfg(test)]
 mod tests {
-    use klamm_http::Users;
+    use std::collections::BTreeSet;
+    use std::net::{IpAddr, SocketAddr};
+
+    use klamm_client::Options;
+    use klamm_http::acl::Operation;
+    use klamm_http::{BrokerAuth, Credential, LoginFuture, Resource, Users};
+    use klamm_security::Identity;
 
     use super::*;
 
+    struct NoUsers {
+        has_acls: bool,
+    }
+
+    impl BrokerAuth for NoUsers {
+        fn log_in(&self, _: Credential, _: SocketAddr) -> LoginFuture<'_> {
+            Box::pin(async { None })
+        }
+
+        fn allow(&self, _: &Identity, _: IpAddr, _: Operation, _: Resource<'_>) -> bool {
+            false
+        }
+
+        fn name(&self, _: &Identity, _: IpAddr, _: Operation, _: Resource<'_>) -> bool {
+            false
+        }
+
+        fn is_super(&self, _: &Identity) -> bool {
+            false
+        }
+
+        fn has_acls(&self) -> bool {
+            self.has_acls
+        }
+
+        fn options(&self, _: Identity, _: IpAddr, _: &'static str) -> Options {
+            Options::default()
+        }
+    }
+
     #[test]
     fn ports_pass_only_between_nodes_that_ask_for_the_same_logins() {
-        let name = |users: Option<&str>, local_only, has_brokers_users| {
+        let name = |users: Option<&str>, has_acls: Option<bool>| {
             let settings = Settings {
                 users: users.map(|users| Users::parse(users).unwrap()),
-                local_only,
                 ..Settings::default()
             };
-            claim_name("voters", &settings, has_brokers_users)
+            let admission = Admission {
+                brokers: has_acls.map(|has_acls| Arc::new(NoUsers { has_acls }) as _),
+                ..Admission::default()
+            };
+            claim_name("voters", &settings, &admission)
         };
-        let open = name(None, false, false);
-        let locked = name(Some("a:secret"), false, false);
-        for other in [&locked, &name(None, true, false), &name(None, false, true)] {
-            assert_ne!(*other, open);
-        }
-        assert_eq!(name(Some("a:other"), false, false), locked);
+        let locked = name(Some("a:secret"), None);
+        let names = [
+            name(None, None),
+            locked.clone(),
+            name(None, Some(false)),
+            name(None, Some(true)),
+        ];
+        assert_eq!(BTreeSet::from(names).len(), 4);
+        assert_eq!(name(Some("a:other"), None), locked);
     }
 }

@@ -5,19 +5,17 @@ use klamm_http::{Settings, Users};
 use klamm_security::Identity;
 
 use crate::admin;
-use crate::admin::health::acl_bypass::AclBypass;
 
 const HTTP_USERS: &str = "klamm.http.users";
 const ADMIN_USERS: &str = "klamm.admin.users";
 const METRICS_USERS: &str = "klamm.metrics.users";
 const ACLS: &str = "klamm.http.acls";
+const SIGN_ON: &str = "klamm.console.oidc.issuer";
 
 /// The users of a node's settings; `None` for a port that has none.
 pub(crate) struct PortUsers {
     pub of_parts: Option<Users>,
     pub of_admin_port: Option<Users>,
-    /// The settings whose users have more rights than the ACLs give them.
-    pub bypasses: Vec<AclBypass>,
 }
 
 impl PortUsers {
@@ -38,26 +36,16 @@ impl PortUsers {
         let mut of_parts = parse(HTTP_USERS, set(HTTP_USERS))?;
         let both = set(ADMIN_USERS).map(|own| format!("{own},{}", set(HTTP_USERS).unwrap_or_default()));
         let mut of_admin_port = parse(ADMIN_USERS, both.as_deref())?.or_else(|| of_parts.clone());
-        let mut bypasses = Vec::new();
-        let has_acls = set(ACLS).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-        match (&config.security.authorizer, has_acls) {
-            (None, true) => return Err(format!("{ACLS} needs authorizer.class.name")),
-            (Some(_), true) => {
-                of_parts = Some(Users::under_acls(of_parts));
-                of_admin_port = Some(Users::under_acls(of_admin_port));
-            }
-            // A node that is only a controller has neither Connect nor SQL.
-            (Some(authorizer), false) if config.cluster.is_broker => {
-                for setting in [HTTP_USERS, ADMIN_USERS] {
-                    let all = parse(setting, set(setting))?.unwrap_or_default();
-                    let users = all
-                        .names()
-                        .filter(|name| !authorizer.is_super(&Identity::user(name)));
-                    let users = Vec::from_iter(users.map(str::to_owned));
-                    bypasses.extend((!users.is_empty()).then_some(AclBypass { setting, users }));
-                }
-            }
-            (_, false) => {}
+        let is_strict = set(ACLS).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        if is_strict && config.security.authorizer.is_none() {
+            return Err(format!("{ACLS} needs authorizer.class.name"));
+        }
+        if is_strict {
+            of_parts = Some(Users::requiring_login(of_parts));
+        }
+        // A node that is only a controller has no single sign-on.
+        if is_strict || (cfg!(feature = "console") && config.cluster.is_broker && set(SIGN_ON).is_some()) {
+            of_admin_port = Some(Users::requiring_login(of_admin_port));
         }
         if let Some(monitors) = set(METRICS_USERS) {
             let users = Users::with_monitors(of_admin_port, monitors);
@@ -66,7 +54,6 @@ impl PortUsers {
         Ok(PortUsers {
             of_parts,
             of_admin_port,
-            bypasses,
         })
     }
 }
@@ -112,7 +99,10 @@ impl ProgramLogin {
 pub(crate) fn admit_programs(settings: Settings, port: &str) -> Settings {
     match port {
         admin::LISTENERS => admit_prometheus(OPERATOR.admit(settings, Users::with_service_monitor)),
-        "klamm.connect.listeners" => OPERATOR.admit(settings, Users::with_service_user),
+        "klamm.connect.listeners" => OPERATOR.admit(settings, |users, name, password| {
+            // The subject of its certificate at the Kafka listeners, which it makes a super user.
+            Users::with_service_user(users, name, password, Identity::user(&format!("CN={name}")))
+        }),
         _ => settings,
     }
 }

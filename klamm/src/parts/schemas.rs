@@ -1,27 +1,8 @@
-//! The two interfaces between the broker and the schema registry in the same process: which schemas are
-//! registered (`confluent.value.schema.validation`), and which operations a user may perform on a subject.
-
-use std::net::IpAddr;
+//! Tells the broker which schemas the registry in the same process has (`confluent.value.schema.validation`).
 
 use klamm_broker::config::SubjectNames;
 use klamm_broker::server::{SchemaCheck, SchemaName, SchemaRegistry, SchemaUse};
 use klamm_registry::{RegistryError, SchemaKey, SchemaValidator};
-
-/// Applies the access rules of a subject's topic to the subject.
-pub(crate) struct TopicRights(pub klamm_broker::server::AccessChecker);
-
-impl klamm_registry::SubjectAuthorizer for TopicRights {
-    fn allow(
-        &self,
-        user: &str,
-        from: IpAddr,
-        operation: klamm_registry::Operation,
-        subject: Option<&str>,
-    ) -> bool {
-        let (operation, resource) = operation.right(subject);
-        self.0.allow(user, from, operation, resource)
-    }
-}
 
 /// The schemas that the registry knows.
 pub(crate) struct RegisteredSchemas(pub SchemaValidator);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use klamm_broker::config::table::broker_setting;
 use klamm_cli::{ClusterArgs, Failure, StopSignals};
 use klamm_client::{Options, SecureDialer};
-use klamm_http::{HttpServer, Settings, Tls, Users, parse_listeners};
+use klamm_http::{Admission, HttpServer, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
 use super::{PartDefinition, port_users};
@@ -176,8 +176,8 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         tls: arguments.keystore.map(|keystore| Tls {
             keystore,
             truststore: arguments.truststore,
+            ..Tls::default()
         }),
-        local_only: false,
         users: (arguments.users.as_deref().map(Users::parse).transpose())
             .map_err(|problem| Failure::Message(format!("--users: {problem}")))?,
     };
@@ -215,8 +215,11 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         router: connect.unwrap_or_default().attached_to(part.router),
         ..part
     };
-    let http_server =
-        HttpServer::open_to(standalone.origins, None, settings, admin::with_metrics(part)).await;
+    let admission = Admission {
+        origins: standalone.origins,
+        ..Admission::default()
+    };
+    let http_server = HttpServer::open_with(admission, settings, admin::with_metrics(part)).await;
     let http_server = http_server.map_err(|error| Failure::Message(error.to_string()))?;
     signals.next().await;
     tracing::info!("stopping");

@@ -11,13 +11,11 @@ use klamm_broker::config::BrokerConfig;
 use klamm_broker::server::{Observer, Server};
 use klamm_client::Options;
 use klamm_consensus::image::{ConfigResource, MetadataImage};
-use klamm_http::acl::{Operation, ResourceType};
-use klamm_http::{PlatformService, Settings};
+use klamm_http::{Admission, PlatformService, Settings};
 use klamm_registry::Schemas;
 use klamm_storage::tier::Bucket;
 use klamm_tables::{
-    CatalogLogins, Config, ExternalCatalogOptions, ReadAuthorizer, SchemaPolicy, Store, TableSpec, Tables,
-    Topics,
+    CatalogLogins, Config, ExternalCatalogOptions, SchemaPolicy, Store, TableSpec, Tables, Topics,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -260,7 +258,7 @@ pub(crate) struct RunningTables {
 
 /// The users and the connection limit of the catalog's port.
 pub(crate) struct CatalogAccess {
-    pub brokers: super::BrokerUsers,
+    pub admission: Admission,
     pub connections: usize,
     /// See [`part_server::cluster_name`].
     pub cluster: Option<String>,
@@ -275,7 +273,7 @@ impl TablesPlan {
         port: CatalogAccess,
         hold: PrimaryHold,
     ) -> RunningTables {
-        let (observer, rights) = (server.observer(), server.rights());
+        let observer = server.observer();
         let id_of = move |name: &str| Some(observer.image().topic_by_name(name)?.id.to_string());
         let own_port = self
             .settings
@@ -295,13 +293,10 @@ impl TablesPlan {
         };
         let tables = Tables::with_policy(config, self.schema_policy);
         crate::admin::tables::show(tables.clone(), own_port);
-        let may_read: ReadAuthorizer = Arc::new(move |user, from, topic| {
-            rights.allow(user, from, Operation::Read, (ResourceType::Topic, topic))
-        });
         let (stop, stopped) = oneshot::channel();
         RunningTables {
             follower: tokio::spawn(follow(server.observer(), hold, tables.clone())),
-            catalog: tokio::spawn(serve(tables.clone(), may_read, self.settings, port, stopped)),
+            catalog: tokio::spawn(serve(tables.clone(), self.settings, port, stopped)),
             tables,
             stop,
         }
@@ -371,13 +366,7 @@ fn topics_in(image: &MetadataImage) -> Topics {
     }
 }
 
-async fn serve(
-    tables: Tables,
-    may_read: ReadAuthorizer,
-    settings: Settings,
-    port: CatalogAccess,
-    mut stop: oneshot::Receiver<()>,
-) {
+async fn serve(tables: Tables, settings: Settings, port: CatalogAccess, mut stop: oneshot::Receiver<()>) {
     let mut door: Option<PartServer> = None;
     let mut goes_on = !settings.listeners.is_empty();
     while goes_on {
@@ -388,18 +377,17 @@ async fn serve(
         if let Some(door) = door.take() {
             door.stop().await;
         } else if goes_on {
-            let brokers = (port.brokers.clone()).filter(|_| settings.local_only || settings.users.is_some());
-            let mut logins = CatalogLogins::default();
-            (logins.users, logins.brokers) = (settings.users.clone(), brokers.clone());
-            let mut part: PlatformService = tables.catalog(Arc::clone(&may_read), logins);
+            let admission = super::admission_of(&settings, &port.admission);
+            let mut part: PlatformService = tables.catalog(CatalogLogins {
+                users: settings.users.clone(),
+                brokers: admission.brokers.clone(),
+            });
             part.limits.connections = part.limits.connections.min(port.connections);
             let part_config = part_server::PartConfig {
-                brokers,
+                admission,
                 settings: settings.clone(),
                 part,
                 setting: LISTENERS,
-                origins: Vec::new(),
-                sessions: None,
             };
             door = Some(Box::pin(PartServer::open(part_config, port.cluster.as_deref())).await);
         }

@@ -85,7 +85,15 @@ impl BrokerAuth for Users {
     }
 
     fn is_super(&self, user: &Identity) -> bool {
-        self.rights.is_super(user)
+        !self.has_acls() || self.rights.is_super(user)
+    }
+
+    fn has_acls(&self) -> bool {
+        self.rights.has_acls()
+    }
+
+    fn writes_anywhere(&self, user: &Identity, from: IpAddr) -> bool {
+        self.rights.writes_anywhere(user, from)
     }
 
     fn is_alone(&self) -> bool {

@@ -2,11 +2,11 @@
 //!
 //! | visitor | rights |
 //! |---|---|
-//! | a user of the brokers, by a session, or by password, token or certificate in the request | those of the user |
+//! | a user, by a session, or by password, token or certificate in the request | those of the user |
 //! | signed in at an identity provider (`sign_on`) | the same, with the groups from the provider |
-//! | a user of the port | those of a client without a login |
-//! | one of the [`AnonymousWriters`] | the same |
-//! | on this machine | the same, but only to read |
+//! | a user of the port, if there is no authorizer | those of a client without a login |
+//! | one of the [`AnonymousWriters`], where a listener admits it | the same |
+//! | on this machine, if a listener admits it | the same, but only to read |
 //! | any other | none |
 //!
 //! With single sign-on, a visitor without a login has no rights, since a proxy on this machine may have sent its request.
@@ -30,7 +30,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use klamm_client::{Admin, Cluster, Error, Options, SecureDialer};
-use klamm_http::{Account, CachedValue, User, audit, origin};
+use klamm_http::{Account, CachedValue, Stranger, User, audit, origin};
 use klamm_security::Identity;
 use klamm_support::sync::lock;
 use serde::Deserialize;
@@ -118,7 +118,13 @@ impl Visitor {
     /// the rights of an account themselves.
     pub(crate) fn may_use_services(&self, is_change: bool) -> Result<(), ApiError> {
         let message = match (self.trust, is_change) {
-            _ if self.account.is_some() => return Ok(()),
+            _ if self
+                .account
+                .as_ref()
+                .is_some_and(|account| !account.is_anonymous()) =>
+            {
+                return Ok(());
+            }
             (AnonymousRights::All, _) | (AnonymousRights::ReadOnly, false) => return Ok(()),
             (AnonymousRights::ReadOnly, true) => {
                 "to make changes here, start the broker with klamm.admin.users=NAME:PASSWORD"
@@ -197,7 +203,8 @@ impl Access {
 
     fn trust(&self, head: &Parts) -> AnonymousRights {
         let is_user_of_port = head.extensions.get::<User>().is_some();
-        if self.0.sign_on.is_some() && !is_user_of_port {
+        let is_stranger = head.extensions.get::<Stranger>().is_some();
+        if is_stranger || (self.0.sign_on.is_some() && !is_user_of_port) {
             return AnonymousRights::Nothing;
         }
         let is_local = origin::is_local(peer(head).address.ip(), &head.uri, &head.headers);
@@ -219,7 +226,7 @@ impl Access {
     fn account(head: &Parts, entry: Option<&VisitorEntry>) -> Option<Account> {
         match entry.filter(|entry| entry.user.is_some()) {
             Some(session) => Some(session.account.clone()?.at(peer(head).address.ip())),
-            None => head.extensions.get().cloned(),
+            None => Account::logged_in(head).cloned(),
         }
     }
 
@@ -271,7 +278,9 @@ impl Access {
         };
         let overview = entry.overview.clone();
         let trust = self.trust(head);
-        let account = Access::account(head, Some(&entry)).filter(|_| trust != AnonymousRights::All);
+        let account = Access::account(head, Some(&entry));
+        // The ACLs of ANONYMOUS apply in the services too.
+        let account = account.or_else(|| head.extensions.get().cloned());
         let admin = Admin::new(self.cluster(key, entry).await?);
         Ok(Visitor {
             admin,
@@ -283,7 +292,7 @@ impl Access {
 
     /// A visitor without a session, with the rights of the request's user, or else of its address.
     fn without_session(&self, head: &Parts) -> Result<(VisitorKey, VisitorEntry), ApiError> {
-        if let Some(account) = head.extensions.get::<Account>() {
+        if let Some(account) = Account::logged_in(head) {
             // Connections break with the session that has opened them, so two sessions must not share any.
             let signed_on = (self.0.sign_on.as_ref()).and_then(|sign_on| sign_on.session_id(&head.headers));
             let sessions = format!("{signed_on:?} {:?}", cookies::password_sessions(head));
@@ -596,6 +605,7 @@ mod tests {
         let trust = |writers, from: &str, host: &str| {
             let peer = Peer {
                 address: SocketAddr::new(from.parse().unwrap(), 1),
+                reached: from.parse().unwrap(),
                 has_tls: false,
             };
             let request = Request::builder().header(header::HOST, host).extension(peer);

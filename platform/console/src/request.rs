@@ -10,6 +10,7 @@ pub(crate) fn peer(head: &Parts) -> Peer {
     let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     head.extensions.get().copied().unwrap_or(Peer {
         address: nowhere,
+        reached: nowhere.ip(),
         has_tls: false,
     })
 }

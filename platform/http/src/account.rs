@@ -6,11 +6,12 @@
 //! [`Account::check_login`].
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -30,6 +31,9 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The beginning of a [`Credential::password_token`]. No JWT begins like this.
 const PASSWORD_TOKEN_PREFIX: &str = "password~";
+
+/// The end of each refusal that a login would avoid.
+pub(crate) const HOW_TO_LOG_IN: &str = "log in with `--user NAME:PASSWORD`, which curl and `klamm sql` take, or with a client's basic authentication";
 
 /// A resource by its type and name.
 pub type Resource<'a> = (ResourceType, &'a str);
@@ -88,8 +92,18 @@ pub trait BrokerAuth: Send + Sync {
     /// Whether an ACL grants a user exactly this right. Without an authorizer, none does.
     fn name(&self, user: &Identity, from: IpAddr, operation: Operation, resource: Resource<'_>) -> bool;
 
-    /// Whether this is a super user. Without an authorizer, there is none.
+    /// Whether this is a super user. Without an authorizer, every user is one.
     fn is_super(&self, user: &Identity) -> bool;
+
+    /// Whether the broker has an authorizer.
+    fn has_acls(&self) -> bool {
+        false
+    }
+
+    /// Whether a user may write to at least one topic.
+    fn writes_anywhere(&self, _user: &Identity, _from: IpAddr) -> bool {
+        !self.has_acls()
+    }
 
     /// The client options for connecting to all brokers as this user.
     fn options(&self, user: Identity, from: IpAddr, client_id: &'static str) -> Options;
@@ -126,6 +140,21 @@ enum LoginKind {
     External,
     /// An owner that was stored without its kind of login.
     Unknown,
+    /// A request without a login.
+    Anonymous,
+    /// A connector or query that was stored without an owner.
+    NoOwner,
+}
+
+impl LoginKind {
+    /// Whether the login was by a password; `None` if that is unknown.
+    fn has_password(self) -> Option<bool> {
+        match self {
+            LoginKind::Password(_) | LoginKind::AnyPassword => Some(true),
+            LoginKind::External | LoginKind::Anonymous | LoginKind::NoOwner => Some(false),
+            LoginKind::Unknown => None,
+        }
+    }
 }
 
 /// A user of the brokers; a request extension for handlers.
@@ -158,6 +187,25 @@ impl Account {
             session: None,
             brokers: Arc::clone(brokers),
         }
+    }
+
+    pub(crate) fn anonymous(brokers: &Arc<dyn BrokerAuth>, from: IpAddr) -> Account {
+        Account {
+            login: LoginKind::Anonymous,
+            ..Account::new(brokers, Identity::anonymous(), from)
+        }
+    }
+
+    /// The account of a request whose client has logged in.
+    pub fn logged_in(head: &Parts) -> Option<&Account> {
+        head.extensions
+            .get()
+            .filter(|account: &&Account| !account.is_anonymous())
+    }
+
+    /// Whether this stands for a request without a login, or for a missing owner.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.login, LoginKind::Anonymous | LoginKind::NoOwner)
     }
 
     /// Marks the account as authenticated by a password. Get its [version](Brokers::password_version) before the
@@ -202,7 +250,7 @@ impl Account {
                 self.identity
             ));
         }
-        if self.login == LoginKind::External {
+        if self.login.has_password() == Some(false) {
             return Ok(());
         }
         let (user, name) = (&self.identity, self.identity.name());
@@ -245,9 +293,29 @@ impl Account {
     /// "password":true}`. The last member says whether the user logged in with a password.
     pub fn stored(&self) -> String {
         let principals: Vec<&str> = self.identity.principals().iter().map(|one| &**one).collect();
-        let has_password = (self.login != LoginKind::Unknown).then_some(self.login != LoginKind::External);
+        let has_password = self.login.has_password();
         json!({ "principals": principals, "host": self.from.to_string(), "password": has_password })
             .to_string()
+    }
+
+    /// The account as which a connector or query runs. Without a stored owner, that is `User:ANONYMOUS`, or none if no ACLs
+    /// apply in this process.
+    ///
+    /// # Errors
+    /// Those of [`Account::restore`].
+    pub fn of_owner(
+        brokers: Option<&Arc<dyn BrokerAuth>>,
+        stored: Option<&str>,
+    ) -> Result<Option<Account>, String> {
+        if let Some(stored) = stored {
+            return Account::restore(brokers, stored).map(Some);
+        }
+        Ok(brokers
+            .filter(|brokers| brokers.has_acls())
+            .map(|brokers| Account {
+                login: LoginKind::NoOwner,
+                ..Account::new(brokers, Identity::anonymous(), Ipv4Addr::LOCALHOST.into())
+            }))
     }
 
     /// The account of a stored owner.
@@ -290,6 +358,11 @@ impl Account {
         self.brokers.allow(&self.identity, self.from, operation, resource) && self.check_login().is_ok()
     }
 
+    /// See [`BrokerAuth::writes_anywhere`].
+    pub fn writes_anywhere(&self) -> bool {
+        self.brokers.writes_anywhere(&self.identity, self.from) && self.check_login().is_ok()
+    }
+
     /// Like [`Account::may`], for a right that needs a super user or an ACL that names it.
     pub fn may_by_name(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let is_named = || self.brokers.name(&self.identity, self.from, operation, resource);
@@ -324,7 +397,22 @@ impl Account {
                 "denied: the principal lacks this right"
             );
         }
-        format!("{} lacks the right {operation} on {kind} {name}", self.identity)
+        self.with_remedy(format!(
+            "{} lacks the right {operation} on {kind} {name}",
+            self.identity
+        ))
+    }
+
+    /// Adds to a denial how to act as another user, if this one is [anonymous](Account::is_anonymous).
+    pub fn with_remedy(&self, denial: String) -> String {
+        match self.login {
+            LoginKind::Anonymous => format!("{denial}. The request has no login: {HOW_TO_LOG_IN}"),
+            LoginKind::NoOwner => format!(
+                "{denial}. It was created without an owner: log in, and submit a connector's settings again, or a \
+                 query's statement with CREATE OR REPLACE"
+            ),
+            _ => denial,
+        }
     }
 
     /// Writes a change to the audit log, with the status of its response.

@@ -57,7 +57,7 @@ impl HttpCaller {
         service: &str,
         checks_logins: bool,
     ) -> HttpCaller {
-        let account = head.extensions.get::<Account>();
+        let account = Account::logged_in(head);
         let user = head.extensions.get::<User>().map(|user| &*user.0);
         let user = account.map(|account| account.identity().name()).or(user);
         let header = head.headers.get(header::AUTHORIZATION);

@@ -1,7 +1,7 @@
 //! The HTTP server of all platform services: the schema registry, Connect, SQL, metrics.
 //!
 //! A [`PlatformService`] provides an [`axum::Router`], and the user provides the [`Settings`]. An [`HttpServer`] serves it over
-//! HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients (`users`, `account`),
+//! HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients (`admission`, `users`, `account`),
 //! bounds the resources of each client (`limits`), and gives the router's own errors the service's format. An idle
 //! server has no timer and runs nothing.
 //!
@@ -11,6 +11,7 @@
 //! Each request is logged at the level debug: `KLAMM_LOG=info,klamm_http=debug` shows them.
 
 mod account;
+mod admission;
 mod cached_value;
 mod cors;
 mod fair_budget;
@@ -41,6 +42,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 pub use account::{Account, BrokerAuth, Credential, LoginFuture, Resource};
+pub use admission::{Admission, OpenAddresses, Stranger};
 pub use cached_value::CachedValue;
 pub use fair_budget::{FairBudget, FairPermit};
 pub use gzip::Compressible;
@@ -62,10 +64,8 @@ pub struct Settings {
     pub listeners: Vec<Listener>,
     /// The certificate for `https` listeners.
     pub tls: Option<Tls>,
-    /// Users for basic authentication; `None` to allow everyone.
+    /// Users for basic authentication. With any, every client has to log in.
     pub users: Option<Users>,
-    /// Whether clients on other machines need a login while there are no users.
-    pub local_only: bool,
 }
 
 /// A platform service: its routes, limits and shutdown hooks. Creating one costs almost nothing: its work begins with

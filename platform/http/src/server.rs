@@ -22,9 +22,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::request::strip_trailing_slash;
 use crate::service::{ConnectionActivity, Peer, ServerState, handle_request};
-use crate::sessions::SessionAuth;
 use crate::tls::TlsKeys;
-use crate::{BrokerAuth, FairBudget, Listener, PlatformService, Settings, TlsError};
+use crate::{Admission, FairBudget, Listener, PlatformService, Settings, TlsError};
 
 /// Pause after the operating system had no descriptor or memory for a connection.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
@@ -91,44 +90,15 @@ impl HttpServer {
     /// # Errors
     /// The first listener that cannot be opened; none is open then.
     pub async fn open(settings: Settings, part: PlatformService) -> Result<HttpServer, OpenError> {
-        HttpServer::open_for(None, settings, part).await
+        HttpServer::open_with(Admission::default(), settings, part).await
     }
 
-    /// Like [`HttpServer::open`], and also authenticates the users of these brokers. Their requests have an
-    /// [`Account`](crate::Account).
+    /// Like [`HttpServer::open`], for the clients that `admission` describes.
     ///
     /// # Errors
     /// As for [`HttpServer::open`].
-    pub(crate) async fn open_for(
-        brokers: Option<Arc<dyn BrokerAuth>>,
-        settings: Settings,
-        part: PlatformService,
-    ) -> Result<HttpServer, OpenError> {
-        HttpServer::open_to(Vec::new(), brokers, settings, part).await
-    }
-
-    /// Like [`HttpServer::open_for`], and also admits web pages of these origins (CORS), as in `https://shop.example`;
-    /// `*` allows all.
-    ///
-    /// # Errors
-    /// As for [`HttpServer::open`].
-    pub async fn open_to(
-        origins: Vec<String>,
-        brokers: Option<Arc<dyn BrokerAuth>>,
-        settings: Settings,
-        part: PlatformService,
-    ) -> Result<HttpServer, OpenError> {
-        HttpServer::open_with_sessions(None, origins, brokers, settings, part).await
-    }
-
-    /// Like [`HttpServer::open_to`], and also admits the browsers that have a session of the service.
-    ///
-    /// # Errors
-    /// As for [`HttpServer::open`].
-    pub async fn open_with_sessions(
-        sessions: Option<Arc<dyn SessionAuth>>,
-        mut origins: Vec<String>,
-        brokers: Option<Arc<dyn BrokerAuth>>,
+    pub async fn open_with(
+        mut admission: Admission,
         settings: Settings,
         part: PlatformService,
     ) -> Result<HttpServer, OpenError> {
@@ -158,8 +128,13 @@ impl HttpServer {
         let is_loopback = |socket: &TcpListener| socket.local_addr().is_ok_and(|at| at.ip().is_loopback());
         let names = bound.iter().all(|(socket, _)| is_loopback(socket));
         let names = names.then(|| listeners.iter().map(|listener| listener.host.clone()).collect());
-        let own_origin = sessions.as_ref().map(|sessions| sessions.origin().to_owned());
-        origins.extend(own_origin.filter(|origin| !origin.is_empty()));
+        let own_origin = admission
+            .sessions
+            .as_ref()
+            .map(|sessions| sessions.origin().to_owned());
+        admission
+            .origins
+            .extend(own_origin.filter(|origin| !origin.is_empty()));
         let shared = Arc::new(ServerState {
             // This crate bounds the bodies of all services.
             router: part.router.layer(DefaultBodyLimit::disable()),
@@ -174,11 +149,8 @@ impl HttpServer {
             probes: part.probes,
             users: settings.users.clone().filter(crate::Users::requires_login),
             accepted_users: settings.users,
-            brokers,
-            local_only: settings.local_only,
+            admission,
             names,
-            origins,
-            sessions,
         });
         let name = shared.name;
         let stop = watch::Sender::new(false);
@@ -262,13 +234,14 @@ async fn secure(
     stop: watch::Receiver<bool>,
 ) {
     // This fails only if the client has disconnected already.
-    if stream.set_nodelay(true).is_err() {
+    let (Ok(()), Ok(reached)) = (stream.set_nodelay(true), stream.local_addr()) else {
         return;
-    }
+    };
     klamm_support::socket::bound_unsent_bytes(&stream);
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     let peer = Peer {
         address: peer,
+        reached: reached.ip().to_canonical(),
         has_tls: tls.is_some(),
     };
     let Some(tls) = tls else {

@@ -16,19 +16,20 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use klamm_security::Identity;
 use klamm_support::sync::lock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tower::ServiceExt;
 
+use crate::account::HOW_TO_LOG_IN;
 use crate::audit::HttpCaller;
 use crate::limits::{BodyRefusal, ChargedBody};
 use crate::request::SharedBody;
-use crate::sessions::{SessionAuth, is_from_script};
+use crate::sessions::is_from_script;
 use crate::users::{MonitoringOnly, UserRole, is_monitoring};
 use crate::{
-    Account, BrokerAuth, Credential, FairBudget, FairPermit, Limits, User, Users, cors, gzip, metrics, origin,
+    Account, Admission, Credential, FairBudget, FairPermit, Limits, Stranger, User, Users, cors, gzip,
+    metrics, origin,
 };
 
 /// How much of an error response is read to convert its format, in bytes.
@@ -51,13 +52,9 @@ pub(crate) struct ServerState {
     pub users: Option<Users>,
     /// Those, and the users whose login makes no other necessary.
     pub accepted_users: Option<Users>,
-    pub brokers: Option<Arc<dyn BrokerAuth>>,
-    /// See [`Settings::local_only`](crate::Settings::local_only).
-    pub local_only: bool,
+    pub admission: Admission,
     /// The hosts of the listeners, if only this machine reaches them.
     pub names: Option<Vec<String>>,
-    /// The origins of the web pages that may send requests.
-    pub origins: Vec<String>,
     /// The budget for request bodies, in bytes.
     pub budget: FairBudget,
     /// The budget for responses, in bytes.
@@ -68,7 +65,6 @@ pub(crate) struct ServerState {
     pub connection_permits: Arc<Semaphore>,
     /// Notifies all connections while a client waits for a connection slot.
     pub crowded: Notify,
-    pub sessions: Option<Arc<dyn SessionAuth>>,
 }
 
 /// The client of a request; a request extension for handlers.
@@ -76,6 +72,8 @@ pub(crate) struct ServerState {
 pub struct Peer {
     /// The address of the client, or of a proxy.
     pub address: SocketAddr,
+    /// The address of this machine to which it has connected.
+    pub reached: IpAddr,
     /// Whether the connection uses TLS.
     pub has_tls: bool,
 }
@@ -183,7 +181,7 @@ pub(crate) async fn handle_request(
     let began = Instant::now();
     let request_line = tracing::enabled!(tracing::Level::DEBUG)
         .then(|| format!("{} {}", request.method(), request.uri().path()));
-    let page = cors::allowed_origin(&shared.origins, request.headers());
+    let page = cors::allowed_origin(&shared.admission.origins, request.headers());
     let accepts_gzip = gzip::is_accepted(request.headers());
     let (mut head, body) = request.into_parts();
     let body = SharedBody::new(Body::new(body), &mut head.extensions);
@@ -201,7 +199,7 @@ pub(crate) async fn handle_request(
     let is_checked = refusal
         .as_ref()
         .is_none_or(|refusal| refusal.status() == StatusCode::UNAUTHORIZED);
-    let has_users = shared.users.is_some() || shared.brokers.is_some();
+    let has_users = shared.users.is_some() || shared.admission.brokers.is_some();
     let checks_logins = principal(&head).is_some() || (has_users && is_checked && !is_probe);
     let certificate = certificate.as_deref().filter(|_| refusal.is_none());
     let caller = HttpCaller::of(&head, peer.address.ip(), certificate, shared.name, checks_logins);
@@ -249,7 +247,7 @@ pub(crate) async fn handle_request(
 
 /// The user of a request who has logged in.
 fn principal(head: &Parts) -> Option<Arc<str>> {
-    let account = head.extensions.get::<Account>();
+    let account = Account::logged_in(head);
     let of_account = account.map(|account| Arc::clone(account.identity().principal()));
     of_account.or_else(|| Some(format!("User:{}", head.extensions.get::<User>()?.0).into()))
 }
@@ -307,19 +305,20 @@ impl ServerState {
             head.headers.get(header::AUTHORIZATION),
             peer.address.ip().to_canonical(),
         );
-        let accepted = self.accepted_users.as_ref();
+        let (accepted, brokers) = (self.accepted_users.as_ref(), self.admission.brokers.as_ref());
         if let Some((user, role)) = accepted.and_then(|users| users.authenticate(header)) {
-            if let (UserRole::Acls, Some(brokers)) = (role, &self.brokers) {
-                let account = Account::new(brokers, Identity::user(&user.0), from);
-                head.extensions.insert(account);
-                return None;
-            }
-            if role == UserRole::Monitor && !is_monitoring(head) {
-                let sentence = format!("{} may only read metrics and health", user.0);
-                return Some((self.refuse)(StatusCode::FORBIDDEN, &sentence));
-            }
-            if role == UserRole::Monitor {
-                head.extensions.insert(MonitoringOnly);
+            match (role, brokers.filter(|brokers| brokers.has_acls())) {
+                (UserRole::Kafka(identity), Some(brokers)) => {
+                    head.extensions
+                        .insert(Account::new(brokers, identity.clone(), from));
+                    return None;
+                }
+                (UserRole::Kafka(_), None) => {}
+                (UserRole::Monitor, _) if is_monitoring(head) => drop(head.extensions.insert(MonitoringOnly)),
+                (UserRole::Monitor, _) => {
+                    let sentence = format!("{} may only read metrics and health", user.0);
+                    return Some((self.refuse)(StatusCode::FORBIDDEN, &sentence));
+                }
             }
             head.extensions.insert(user);
             return None;
@@ -330,9 +329,7 @@ impl ServerState {
                 .filter(|_| self.users.as_ref().is_none_or(Users::admits_certificates))
                 .map(Credential::Certificate),
         };
-        // A wrong password must not get the rights of this machine.
-        let has_failed = header.is_some() && self.brokers.is_some();
-        if let (Some(brokers), Some(credential)) = (&self.brokers, credential) {
+        if let (Some(brokers), Some(credential)) = (brokers, credential) {
             let password = match &credential {
                 Credential::Password(name, _) => Some(brokers.password_version(name)),
                 Credential::Token(_) | Credential::Certificate(_) => None,
@@ -347,24 +344,42 @@ impl ServerState {
                 return None;
             }
         }
-        let is_stranger = || has_failed || !origin::is_local(from, &head.uri, &head.headers);
-        if self.users.is_some() || (self.local_only && is_stranger()) {
-            if self.users.is_none() && self.brokers.is_none() {
-                let sentence = "the broker asks its clients for a login, so other machines need one here too: set \
-                                klamm.http.users=NAME:PASSWORD";
-                return Some((self.refuse)(StatusCode::FORBIDDEN, sentence));
-            }
-            let sentence = "a user name and its password are needed";
-            let mut response = (self.refuse)(StatusCode::UNAUTHORIZED, sentence);
+        self.admit_without_login(peer, head)
+    }
+
+    /// Admits a request that has no valid login as `User:ANONYMOUS`, or returns its refusal.
+    fn admit_without_login(&self, peer: Peer, head: &mut Parts) -> Option<Response<Body>> {
+        let (from, brokers) = (peer.address.ip(), self.admission.brokers.as_ref());
+        // A proxy on this machine must not lead its visitors round the broker's logins.
+        let is_local =
+            from.is_loopback() && (brokers.is_none() || origin::is_local(from, &head.uri, &head.headers));
+        let is_admitted = self.admission.open.admit(peer.reached, is_local);
+        let has_failed = brokers.is_some() && head.headers.contains_key(header::AUTHORIZATION);
+        let is_refused = (has_failed || !is_admitted) && !self.admission.serves_strangers;
+        if self.users.is_some() || (is_refused && brokers.is_some()) {
+            let sentence = format!("a user name and its password are needed: {HOW_TO_LOG_IN}");
+            let mut response = (self.refuse)(StatusCode::UNAUTHORIZED, &sentence);
             let how = HeaderValue::from_static("Basic realm=\"klamm\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, how);
             return Some(response);
         }
-        let names = self.names.as_ref()?;
-        let sentence = "this port answers only its own machine, so it accepts only that machine's names, as in \
-                        http://localhost, until klamm.http.users=NAME:PASSWORD is set";
-        let is_named_here = origin::is_named_here(&head.uri, &head.headers, names);
-        (!is_named_here).then(|| (self.refuse)(StatusCode::FORBIDDEN, sentence))
+        if is_refused {
+            let sentence = "no Kafka listener admits clients at this address, so this port asks for a login: set \
+                            klamm.http.users=NAME:PASSWORD, or open a listener, as in listeners=PLAINTEXT://:9092";
+            return Some((self.refuse)(StatusCode::FORBIDDEN, sentence));
+        }
+        if (self.names.as_ref()).is_some_and(|names| !origin::is_named_here(&head.uri, &head.headers, names))
+        {
+            let sentence = "this port answers only its own machine, so it accepts only that machine's names, as in \
+                            http://localhost, until klamm.http.users=NAME:PASSWORD is set";
+            return Some((self.refuse)(StatusCode::FORBIDDEN, sentence));
+        }
+        if !is_admitted {
+            head.extensions.insert(Stranger);
+        } else if let Some(brokers) = brokers.filter(|brokers| brokers.has_acls()) {
+            head.extensions.insert(Account::anonymous(brokers, from));
+        }
+        None
     }
 
     /// Like [`ServerState::admit`], and also admits the service's sessions, and the requests that begin one.
@@ -374,7 +389,7 @@ impl ServerState {
         certificate: Option<Arc<str>>,
         head: &mut Parts,
     ) -> Option<Response<Body>> {
-        let Some(sessions) = &self.sessions else {
+        let Some(sessions) = &self.admission.sessions else {
             return self.admit(peer, certificate, head).await;
         };
         let account = sessions.account(head, peer.address.ip().to_canonical()).await;
@@ -414,7 +429,7 @@ impl ServerState {
     ) -> Option<Response<Body>> {
         let refuse = self.refuse;
         parts.extensions.insert(peer);
-        if cors::allowed_origin(&self.origins, &parts.headers).is_some() {
+        if cors::allowed_origin(&self.admission.origins, &parts.headers).is_some() {
             if let Some(response) = cors::preflight(&parts.method, &parts.headers) {
                 return Some(response);
             }

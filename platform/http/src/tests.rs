@@ -12,7 +12,9 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{HttpServer, Listener, OpenError, PlatformService, Settings, Tls, User, Users};
+use crate::{
+    Admission, HttpServer, Listener, OpenAddresses, OpenError, PlatformService, Settings, Tls, User, Users,
+};
 
 fn refuse(status: StatusCode, message: &str) -> Response {
     (
@@ -143,7 +145,12 @@ async fn the_user_of_a_program_changes_nothing_for_other_clients() {
     for (users, status) in [(None, "200"), (Some("alice:secret"), "401")] {
         let mut settings = settings();
         let users = users.map(|users| Users::parse(users).unwrap());
-        settings.users = Some(Users::with_service_user(users, "robot", "own"));
+        settings.users = Some(Users::with_service_user(
+            users,
+            "robot",
+            "own",
+            klamm_security::Identity::user("robot"),
+        ));
         let http_server = HttpServer::open(settings, part()).await.unwrap();
         let at = &http_server.listeners()[0];
         let stranger = say(at, &ask("GET /number/7", "")).await;
@@ -200,22 +207,24 @@ async fn callers_without_a_login_have_a_share_for_each_address() {
 }
 
 #[tokio::test]
-async fn without_users_a_local_only_server_serves_only_this_machine() {
-    let mut settings = settings();
-    settings.local_only = true;
-    let http_server = HttpServer::open(settings, part()).await.unwrap();
-    let at = &http_server.listeners()[0];
-    let ask = |headers: &str| format!("GET /number/7 HTTP/1.1\r\n{headers}connection: close\r\n\r\n");
-    let here = say(at, &ask("host: localhost\r\n")).await;
-    assert!(here.ends_with("\r\n\r\n7"), "{here}");
-    for elsewhere in [
-        "host: localhost\r\nx-forwarded-for: 192.0.2.1\r\n",
-        "host: events.example\r\n",
+async fn a_port_refuses_whom_no_listener_admits_and_says_how_to_get_in() {
+    for (open, serves_strangers, expected) in [
+        (vec![[127, 0, 0, 1].into()], false, "\r\n\r\n7"),
+        (Vec::new(), false, "klamm.http.users"),
+        (Vec::new(), true, "\r\n\r\n7"),
     ] {
-        let refused = say(at, &ask(elsewhere)).await;
-        assert!(refused.starts_with("HTTP/1.1 403"), "{refused}");
+        let admission = Admission {
+            open: OpenAddresses(open),
+            serves_strangers,
+            ..Admission::default()
+        };
+        let http_server = HttpServer::open_with(admission, settings(), part())
+            .await
+            .unwrap();
+        let response = say(&http_server.listeners()[0], &ask("GET /number/7", "")).await;
+        assert!(response.contains(expected), "{response}");
+        http_server.stop().await;
     }
-    http_server.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -295,7 +304,7 @@ async fn tls_needs_a_certificate_and_follows_its_file() {
     std::fs::write(file.path(), pair.cert.pem()).unwrap();
     settings.tls = Some(Tls {
         keystore: file.path().into(),
-        truststore: None,
+        ..Tls::default()
     });
     let no_key = HttpServer::open(settings.clone(), part())
         .await

@@ -1,8 +1,9 @@
-//! [`Tls`]: a service's certificate and key, from PEM files.
+//! [`Tls`]: the files with a service's certificate and key.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use klamm_security::Secret;
 use klamm_security::tls::{
     self, ClientAuth, KeyAndChain, KeyStatus, KeyStores, ServerTls, StoreError, store,
 };
@@ -19,10 +20,14 @@ pub(crate) type TlsKeys = Arc<KeyWatcher<ServiceStores>>;
 static UNUSABLE: Mutex<Vec<KeyStatus>> = Mutex::new(Vec::new());
 
 /// The files with certificate and key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Tls {
-    /// PEM: the private key and its certificate chain.
+    /// The private key and its certificate chain.
     pub keystore: PathBuf,
+    /// The key store's password.
+    pub store_password: Option<Secret>,
+    /// The key's own password.
+    pub key_password: Option<Secret>,
     /// PEM: the CA certificates that verify clients. If this is set, clients must present a certificate.
     pub truststore: Option<PathBuf>,
 }
@@ -76,12 +81,18 @@ impl StoreFiles for ServiceStores {
     type Error = TlsError;
 
     fn paths(&self) -> Vec<PathBuf> {
-        let Tls { keystore, truststore } = &self.files;
+        let Tls {
+            keystore, truststore, ..
+        } = &self.files;
         std::iter::once(keystore).chain(truststore).cloned().collect()
     }
 
     fn read_key(&self) -> Result<Option<KeyAndChain>, TlsError> {
-        let parse = |bytes: &[u8]| store::read_key(bytes, None, None);
+        let passwords = (
+            self.files.store_password.as_ref(),
+            self.files.key_password.as_ref(),
+        );
+        let parse = |bytes: &[u8]| store::read_key(bytes, passwords.0, passwords.1);
         read(&self.files.keystore, "private key", parse).map(Some)
     }
 
@@ -93,7 +104,9 @@ impl StoreFiles for ServiceStores {
     }
 
     fn configure(&self, stores: &KeyStores) -> Result<Arc<ServerConfig>, TlsError> {
-        let Tls { keystore, truststore } = &self.files;
+        let Tls {
+            keystore, truststore, ..
+        } = &self.files;
         let tls = ServerTls {
             key: stores.key().expect("a service always has a key"),
             trusted: stores.trusted().to_vec(),
@@ -143,7 +156,7 @@ pub fn key_statuses() -> Vec<KeyStatus> {
 fn read<T>(
     file: &Path,
     what: &'static str,
-    parse: fn(&[u8]) -> Result<T, StoreError>,
+    parse: impl Fn(&[u8]) -> Result<T, StoreError>,
 ) -> Result<T, TlsError> {
     let bytes = read_setting_file(file).map_err(|error| error.to_string());
     let parsed = bytes.and_then(|bytes| parse(&bytes).map_err(|error| error.to_string()));

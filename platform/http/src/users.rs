@@ -7,10 +7,12 @@ use std::sync::Arc;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::HeaderValue;
 use axum::http::request::Parts;
+use klamm_security::Identity;
 
 use crate::Credential;
 
-/// The authenticated user of a request; a request extension for handlers.
+/// A user of the port to whom no ACLs apply; a request extension for handlers. With an authorizer, only a user who is
+/// [`MonitoringOnly`] is one, and the others have an [`Account`](crate::Account).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User(pub Arc<str>);
 
@@ -32,12 +34,10 @@ struct PortUser {
 }
 
 /// What a user of a port may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum UserRole {
-    /// Whatever the service allows a [`User`].
-    Service,
-    /// What the ACLs allow the Kafka user of the same name.
-    Acls,
+    /// Whatever this Kafka user may do.
+    Kafka(Identity),
     /// Only reading metrics and health.
     Monitor,
 }
@@ -56,8 +56,8 @@ enum RequiredLogin {
 impl fmt::Debug for Users {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.by_name.iter().map(|(name, user)| match user.role {
-            UserRole::Service => name.clone(),
-            role => format!("{name} ({role:?})"),
+            UserRole::Kafka(_) => name.clone(),
+            UserRole::Monitor => format!("{name} (Monitor)"),
         });
         f.debug_set().entries(names).finish()
     }
@@ -78,7 +78,7 @@ impl Users {
         {
             match pair.split_once(':') {
                 Some((name, password)) if !name.is_empty() && !password.is_empty() => {
-                    users.insert(name, password, UserRole::Service);
+                    users.insert(name, password, UserRole::Kafka(Identity::user(name)));
                 }
                 _ => return Err(format!("user {} is not of the form name:password", number + 1)),
             }
@@ -103,20 +103,15 @@ impl Users {
         Ok(users)
     }
 
-    /// Makes each user act as the Kafka user of the same name. Every client then has to log in.
-    pub fn under_acls(users: Option<Users>) -> Users {
-        let mut users = Users::requiring(users, RequiredLogin::Any);
-        let all = Arc::make_mut(&mut users.by_name).values_mut();
-        for user in all.filter(|user| user.role == UserRole::Service) {
-            user.role = UserRole::Acls;
-        }
-        users
+    /// The same users, if any, of a server at which every client has to log in.
+    pub fn requiring_login(users: Option<Users>) -> Users {
+        Users::requiring(users, RequiredLogin::Any)
     }
 
     /// Adds the user of a program to those of a server, unless they have its name. Other clients notice nothing: a server
-    /// that had no users asks them for no further login.
-    pub fn with_service_user(users: Option<Users>, name: &str, password: &str) -> Users {
-        Users::with_program(users, name, password, UserRole::Service)
+    /// that had no users asks them for no further login. The program acts as the Kafka user `identity`.
+    pub fn with_service_user(users: Option<Users>, name: &str, password: &str, identity: Identity) -> Users {
+        Users::with_program(users, name, password, UserRole::Kafka(identity))
     }
 
     /// Like [`Users::with_service_user`], for a program that only reads metrics and health.
@@ -164,17 +159,17 @@ impl Users {
     /// The user that an `Authorization` header authenticates, unless that user only reads metrics and health.
     pub fn check(&self, header: Option<&HeaderValue>) -> Option<User> {
         let (user, role) = self.authenticate(header)?;
-        (role != UserRole::Monitor).then_some(user)
+        matches!(role, UserRole::Kafka(_)).then_some(user)
     }
 
-    pub(crate) fn authenticate(&self, header: Option<&HeaderValue>) -> Option<(User, UserRole)> {
+    pub(crate) fn authenticate(&self, header: Option<&HeaderValue>) -> Option<(User, &UserRole)> {
         let Credential::Password(name, password) = Credential::from_header(header?)? else {
             return None;
         };
         let known = self.by_name.get(&name)?;
         // Compare in constant time, so that the time reveals nothing about the password.
         let is_right = verify_slices_are_equal(known.password.as_bytes(), password.reveal().as_bytes());
-        is_right.is_ok().then(|| (User(name.into()), known.role))
+        is_right.is_ok().then(|| (User(name.into()), &known.role))
     }
 }
 

@@ -219,7 +219,10 @@ fn plan_connector(
         None if spec.pause => ("PAUSED", "pause"),
         _ => ("RUNNING", "resume"),
     };
-    let Some(existing) = existing.filter(|existing| existing.config == config) else {
+    // Whoever submits the settings of a connector without an owner becomes its owner.
+    let is_current =
+        |existing: &&ObservedConnector| existing.config == config && existing.status["needs_owner"] != true;
+    let Some(existing) = existing.filter(is_current) else {
         let name = name.clone();
         let change = match existing {
             Some(_) => Change::PutConnector { name, config },

@@ -60,7 +60,7 @@ impl Caller {
         // ACLs may name a host. Without them, all callers share one producer.
         let from = peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.address.ip());
         let named = head.extensions.get::<User>().map(|user| Identity::user(&user.0));
-        let account = head.extensions.get::<Account>().cloned().or_else(|| {
+        let account = Account::logged_in(head).cloned().or_else(|| {
             let (brokers, identity) = access.brokers.as_ref().zip(named.clone())?;
             Some(Account::new(brokers, identity, from))
         });
@@ -85,10 +85,8 @@ impl Caller {
         Ok(Caller {
             user: Arc::clone(identity.principal()),
             share: address.map_or_else(|| Arc::clone(identity.principal()), Peer::share_name),
-            account: access
-                .brokers
-                .as_ref()
-                .map(|brokers| Account::new(brokers, identity, from)),
+            account: (head.extensions.get().cloned())
+                .or_else(|| Some(Account::new(access.brokers.as_ref()?, identity, from))),
             options_factory: access.anonymous.clone(),
             from,
         })

@@ -16,7 +16,7 @@ use crate::model::{SchemaContent, SchemaType, Version};
 use crate::records::{CodecCache, DecodedValue, SchemaEncoder};
 use crate::registry::{self, SchemaCandidate};
 use crate::rest;
-use crate::rest::rights::{self, Operation, Requester, SubjectAuthorizer};
+use crate::rest::rights::{self, Operation, Requester};
 use crate::schema::ParsedSchema;
 use crate::state::{DeletedFilter, State};
 use crate::store::Store;
@@ -86,11 +86,7 @@ impl Schemas {
     /// A handle to the same schemas that checks the ACLs of this Kafka user.
     #[must_use]
     pub fn for_account(&self, account: Account) -> Schemas {
-        Schemas(
-            self.0.clone(),
-            Some(Requester::KafkaUser(account)),
-            Arc::clone(&self.2),
-        )
+        Schemas(self.0.clone(), Some(Requester(account)), Arc::clone(&self.2))
     }
 
     /// Whether these are the schemas [of a user](Schemas::for_account), whose rights each method checks.
@@ -145,11 +141,11 @@ impl Schemas {
         result
     }
 
-    /// The registry's REST interface on the same state. With `rights`, it checks each user's permissions; after
+    /// The registry's REST interface on the same state. It checks the permissions of each request's user; after
     /// [`Schemas::for_account`], those of that user.
-    pub fn part(&self, rights: Option<Arc<dyn SubjectAuthorizer>>) -> PlatformService {
-        let mut router = rest::router(self.0.clone(), rights);
-        if let Some(Requester::KafkaUser(account)) = &self.1 {
+    pub fn part(&self) -> PlatformService {
+        let mut router = rest::router(self.0.clone());
+        if let Some(Requester(account)) = &self.1 {
             // This layer must wrap the router's own layers, which read the account.
             router = axum::Router::new()
                 .fallback_service(router)

@@ -35,10 +35,10 @@ pub use model::{Reference, SchemaContent, Version};
 pub use records::{DecodedValue, SchemaEncoder};
 pub use registry::SchemaCandidate;
 pub use remote::RemoteSchemas;
-pub use rest::rights::{Operation, SubjectAuthorizer};
+pub use rest::rights::Operation;
 pub use validator::SchemaValidator;
 
 /// The registry for this cluster. It connects when the first request needs it.
 pub fn part(cluster: Options) -> PlatformService {
-    Schemas::of(cluster).part(None)
+    Schemas::of(cluster).part()
 }

@@ -1,6 +1,5 @@
 //! Iceberg's REST catalog, for reading. A caller sees the tables of the topics that it may read, and gets no keys.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -10,7 +9,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use klamm_http::acl::{Operation, ResourceType};
-use klamm_http::{Account, Peer, PlatformService, User};
+use klamm_http::{Account, PlatformService};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -35,28 +34,18 @@ const ENDPOINTS: [&str; 6] = [
     "HEAD /v1/{prefix}/namespaces/{namespace}/tables/{table}",
 ];
 
-/// Whether one of `klamm.http.users`, at an address, may read a topic.
-pub type ReadAuthorizer = Arc<dyn Fn(&str, IpAddr, &str) -> bool + Send + Sync>;
-
 #[derive(Clone)]
 struct Catalog {
     node: Arc<TableContext>,
-    may_read: ReadAuthorizer,
     loads: Arc<Semaphore>,
 }
 
-pub(crate) fn part(
-    node: Arc<TableContext>,
-    may_read: ReadAuthorizer,
-    logins: CatalogLogins,
-) -> PlatformService {
+pub(crate) fn part(node: Arc<TableContext>, logins: CatalogLogins) -> PlatformService {
     let loads = Arc::new(Semaphore::new(LOADS_MAX));
     let router = Router::new().route(login::PATH, post(login::grant_token).with_state(logins));
-    let router = router.fallback(handle_request).with_state(Catalog {
-        node,
-        may_read,
-        loads,
-    });
+    let router = router
+        .fallback(handle_request)
+        .with_state(Catalog { node, loads });
     PlatformService {
         // It checks the login in its body itself.
         probes: &[login::PATH],
@@ -165,7 +154,10 @@ impl Catalog {
     /// The tables that the caller may read. One that is being written again is represented by its predecessor.
     fn tables(&self, head: &Parts) -> Vec<TableStatus> {
         let mut tables = self.node.listed();
-        tables.retain(|table| self.may_read(head, &table.topic));
+        // A request has no account only if no ACLs apply.
+        if let Some(account) = head.extensions.get::<Account>() {
+            tables.retain(|table| account.may(Operation::Read, (ResourceType::Topic, &table.topic)));
+        }
         let status_log = self.node.status_log.borrow();
         for table in &mut tables {
             if (table.is_rebuilding || table.location.is_empty())
@@ -182,18 +174,6 @@ impl Catalog {
     fn is_here(&self, table: &TableStatus) -> bool {
         let here = self.node.folder(&table.folder);
         here.is_ok_and(|here| here.url_of("rows") == table.location)
-    }
-
-    /// The server passes on a request without a login only if its caller has all rights.
-    fn may_read(&self, head: &Parts, topic: &str) -> bool {
-        match (head.extensions.get::<Account>(), head.extensions.get::<User>()) {
-            (Some(account), _) => account.may(Operation::Read, (ResourceType::Topic, topic)),
-            (None, Some(User(user))) => {
-                let peer = head.extensions.get::<Peer>();
-                peer.is_some_and(|peer| (self.may_read)(user, peer.address.ip(), topic))
-            }
-            (None, None) => true,
-        }
     }
 
     async fn load(self, table: TableStatus, wants_rejects: bool) -> Response {

@@ -52,7 +52,6 @@ mod tests;
 mod writer;
 
 pub use admin::{Admin, ErasureReport};
-pub use catalog::ReadAuthorizer;
 pub use context::{Config, TopicIdLookup};
 pub use external_catalog::ExternalCatalogOptions;
 pub use login::CatalogLogins;

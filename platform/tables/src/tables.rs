@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 
 use crate::admission::{self, WaitingTable};
 use crate::blocking::TIMEOUT;
-use crate::catalog::{self, ReadAuthorizer};
+use crate::catalog;
 use crate::context::{Config, TableContext};
 use crate::login::CatalogLogins;
 use crate::registry::SchemaPolicy;
@@ -199,8 +199,8 @@ impl Tables {
     }
 
     /// The REST catalog of a port with these logins, which it exchanges for tokens.
-    pub fn catalog(&self, may_read: ReadAuthorizer, logins: CatalogLogins) -> PlatformService {
-        catalog::part(Arc::clone(&self.node), may_read, logins)
+    pub fn catalog(&self, logins: CatalogLogins) -> PlatformService {
+        catalog::part(Arc::clone(&self.node), logins)
     }
 
     /// Ends all work. The next writer reads again what is not committed.

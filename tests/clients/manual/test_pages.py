@@ -482,7 +482,7 @@ def test_security(reader):
     assert "billing" in reader.through("acl list")
     broker.stop()
 
-    file.write_text(file.read_text() + reader.settings("klamm.http.acls"))
+    file.write_text(file.read_text() + reader.settings("klamm.metrics.users"))
     Terminal(reader, "klamm broker.properties")
     reader.run("export KLAMM_CA_FILE")
     reader.wait(f"echo 'SHOW TOPICS;' | {reader.take('klamm sql')}", "orders")

@@ -7,6 +7,8 @@ from deployment import Deployment
 from interface import is_routed, offered
 
 [LAST_RELEASE] = Path(__file__).parent.glob("*/interface.txt")
+# The release's page names each of these. This one counted users who got round the ACLs, and none can.
+REMOVED = {"metric /metrics klamm_acl_bypass_settings"}
 KINDS = ["command", "flag", "setting", "topic-setting", "api", "metric", "connector", "route"]
 
 
@@ -29,7 +31,7 @@ def items(node):
 def test_what_a_release_offered_is_still_there(items, kind):
     promised = {item for item in LAST_RELEASE.read_text().splitlines() if item.startswith(f"{kind} ")}
     assert promised
-    assert sorted(promised - items) == []
+    assert sorted(promised - items - REMOVED) == []
 
 
 @pytest.mark.parametrize(("part", "path"), [("admin", "/metrics"), ("registry", "/schemas"), ("sql", "/info"), ("connect", "/connectors")])

@@ -67,7 +67,7 @@ def routers() -> set[Route]:
             if handlers == "methods":
                 handlers = re.findall(r"let methods = (.*);", code)[0]
             if not path.startswith('"') and path not in LOOPS:
-                beside = "".join(_code(other) for other in file.parent.glob("*.rs"))
+                beside = "".join(_code(other) for other in file.parent.rglob("*.rs"))
                 path = re.findall(rf'const {path.split("::")[-1]}: &str = (".*");', beside)[0]
             for method in re.findall(rf"\b({METHODS})\(", handlers) or ["get"]:
                 found.add(Route(ports[0], LOOPS.get(path, path.strip('"')), method.upper()))

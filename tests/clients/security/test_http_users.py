@@ -192,6 +192,17 @@ def test_no_statement_tells_of_a_forbidden_topic_or_changes_its_queries(broker):
     assert_is_unchanged(broker)
 
 
+def test_a_user_who_only_reads_declares_nothing_that_others_share(broker):
+    klamm(broker, "user set reader", "pw\n")
+    klamm(broker, "acl allow reader read --topic open-heads")
+    reader, alice = User(broker, "reader:pw"), User(broker, "alice:wonderland")
+    for name, rest in [("STREAM squatted", "(one INT) WITH (KAFKA_TOPIC='open-heads', VALUE_FORMAT='JSON')"), ("TYPE squatted", "AS INT")]:
+        status, refusal = reader.ask("sql", "POST", "/ksql", statement(f"CREATE {name} {rest};"))
+        assert status == 400 and "may write to no topic" in refusal
+        alice.sql(f"CREATE {name} {rest}; DROP {name};")
+    assert reader.select("SELECT one FROM heads;") == (200, [[1]])
+
+
 def test_no_alias_reference_or_context_leads_to_a_forbidden_schema(broker):
     alice = User(broker, "alice:wonderland")
     alice.done("registry", "PUT", "/config/open-alias", {"alias": "payroll-value"})
@@ -220,7 +231,7 @@ def test_a_user_is_known_by_password_token_or_certificate(broker, provider):
     assert topics(User(broker, **secured)) == {"open-heads"}
     assert topics(User(broker, token=provider.token(sub="carol", groups=["ops"]))) == {"payroll"}
     assert topics(User(broker, "bob:builder")) == set()
-    assert topics(User(broker)) == {"payroll", "open-heads"}, "this machine keeps its rights"
+    assert topics(User(broker)) == {"payroll", "open-heads"}, "a listener admits this machine, and ANONYMOUS is a super user"
     for stranger in [{"login": "alice:builder"}, {"login": "eve:x"}, {"token": provider.token(exp=1)}, {"headers": REMOTE}]:
         assert topics(User(broker, **stranger)) == 401, stranger
     assert User(broker, "bob:builder", headers=REMOTE).done("admin", "GET", "/api/v1/session")["user"] == "bob"

@@ -169,7 +169,7 @@ def issuer(provider):
 
 @contextmanager
 def started(provider, folder, **more):
-    """A broker with ACLs, on which only `admin` has any right. Every password is `pw`."""
+    """A broker with ACLs, on which only `admin` and the operator have any right. Every password is `pw`."""
     settings = {
         **{LISTENERS.get(port, f"klamm.{port}.listeners"): "http://127.0.0.1:0,https://127.0.0.1:0" for port in PORTS},
         **Authority(folder).broker_settings(),
@@ -183,7 +183,7 @@ def started(provider, folder, **more):
         "sasl.oauthbearer.expected.audience": "klamm",
         "connection.failed.authentication.delay.ms": 0,
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "super.users": "User:admin",
+        "super.users": "User:admin;User:CN=klamm-operator",
         "transaction.state.log.num.partitions": 1,
         **more,
     }
@@ -246,11 +246,6 @@ def compare(broker, powerless, powerful):
     assert not wrong, "\n".join(f"{route.port} {route.method} {route.path}: {kind} gets {got}" for route, kind, got in wrong)
 
 
-def bypasses(broker):
-    problems = broker.admin.done("admin", "GET", "/health")["problems"]
-    return [problem["problem"].split(" all rights")[0] for problem in problems if problem["name"] == "KlammLoginBypassesAcls"]
-
-
 def test_every_route_has_a_row():
     rows = list(routes.read_table())
     assert routes.routers() - set(rows) == set()
@@ -261,9 +256,9 @@ def test_every_route_has_a_row():
 def test_a_broker_with_users_of_the_ports(provider, tmp_path):
     users = {"klamm.metrics.users": "eye:pw", "klamm.admin.users": "ui:pw", "klamm.http.users": "ops:pw"}
     with started(provider, tmp_path, **users) as broker:
-        assert bypasses(broker) == ["klamm.http.users gives ops", "klamm.admin.users gives ui"]
         powerless = {"none": {}, "wrong": basic("admin:guess"), "metrics": basic("eye:pw"), "scraper": basic("klamm-metrics:pw")}
-        powerful = {"operator": basic("klamm-operator:pw"), "admin": basic("ui:pw"), "http": basic("ops:pw"), "super": basic("admin:pw")}
+        powerless |= {"admin": basic("ui:pw"), "http": basic("ops:pw")}
+        powerful = {"operator": basic("klamm-operator:pw"), "super": basic("admin:pw")}
         compare(broker, *({kind: Caller(broker, headers) for kind, headers in each.items()} for each in (powerless, powerful)))
 
 
@@ -289,15 +284,9 @@ def test_a_broker_whose_acls_apply_to_every_login(provider, issuer, tmp_path):
         compare(broker, {"cert": Caller(broker, tls=tls), **{kind: Caller(broker, headers) for kind, headers in logins.items()}}, {})
 
 
-def test_a_user_of_the_ports_under_acls(provider, tmp_path):
-    with started(provider, tmp_path, **{"klamm.http.acls": "true", "klamm.http.users": "ops:pw"}) as broker:
-        assert bypasses(broker) == []
-        compare(broker, {"http-acls": Caller(broker, basic("ops:pw"))}, {})
-
-
 def test_a_broker_without_users_of_the_ports(provider, tmp_path):
     with started(provider, tmp_path) as broker:
-        compare(broker, {"remote": Caller(broker, {"X-Forwarded-For": "192.0.2.1"})}, {"local": Caller(broker)})
+        compare(broker, {"remote": Caller(broker, {"X-Forwarded-For": "192.0.2.1"}), "local": Caller(broker)}, {})
 
 
 def test_a_part_that_runs_alone_has_a_login_for_its_metrics():

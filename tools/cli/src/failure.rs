@@ -32,7 +32,7 @@ impl From<io::Error> for Failure {
 impl Failure {
     /// The explanation for a 401 from an HTTP port.
     pub(crate) const HTTP_LOGIN: &str =
-        "it requires authentication: --user NAME:PASSWORD, one of klamm.http.users";
+        "it requires authentication: --user NAME:PASSWORD, of a Kafka user or of one in klamm.http.users";
 
     /// Advice for when the certificate of an HTTP port is not accepted; `None` for other errors of a request.
     pub fn certificate_advice(error: &str) -> Option<&'static str> {

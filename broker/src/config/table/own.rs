@@ -273,15 +273,15 @@ pub(super) const SETTINGS: &[Setting] = &[
          the listener can log in as anybody.",
     ),
     password("klamm.http.users").doc(
-        "Who may use the platform parts that speak HTTP, by basic authentication: name:password, comma-separated. Without \
-         it everybody may who reaches their listeners.",
+        "Users of the HTTP ports, by basic authentication: name:password, comma-separated. Each has the ACLs of its name. \
+         With them, these ports require a login.",
     ),
     boolean("klamm.http.acls", "false").doc(
-        "Whether every request at an HTTP port needs a login, and the users of klamm.http.users and klamm.admin.users have \
-         only the ACLs of their names. It needs an authorizer.",
+        "Whether every request at an HTTP port needs a login, also for metrics and health. It needs an authorizer.",
     ),
     string_or_null("klamm.http.keystore.location").doc(
-        "PEM file with the private key and the certificates of HTTP listeners with https.",
+        "PEM file with the private key and the certificates of HTTP listeners with https. Unset, they use the key store \
+         of the listeners for clients.",
     ),
     string_or_null("klamm.http.truststore.location").doc(
         "PEM file with the authorities of clients' certificates. With it, HTTP listeners with https require one.",

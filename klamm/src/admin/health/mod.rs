@@ -2,7 +2,6 @@
 //!
 //! Alert rules (`packaging/prometheus/alerts.yml`) have the same names and limits.
 
-pub(crate) mod acl_bypass;
 pub(crate) mod cluster;
 #[cfg(feature = "connect")]
 pub(crate) mod connectors;
@@ -117,7 +116,6 @@ pub(crate) fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Prob
     check_replicas(snapshot, &mut report);
     check_racks(snapshot, &mut report);
     unapplied_secrets::report_problems(snapshot.lacks_names, &mut report);
-    acl_bypass::report_problems(snapshot.lacks_names, &mut report);
     for risk in snapshot
         .image()
         .map(klamm_consensus::state_topics::at_risk)

@@ -340,12 +340,6 @@ impl MetricWriter<'_> {
             help,
             super::health::unapplied_secrets::count(),
         )?;
-        let help = "Settings whose users have all rights in Connect and SQL, whatever the ACLs say.";
-        self.gauge(
-            "klamm_acl_bypass_settings",
-            help,
-            super::health::acl_bypass::count(),
-        )?;
         let help = "Topics of the registry, Connect or SQL that may lose their state, and that a person has to mend.";
         let at_risk = snapshot.image().map(klamm_consensus::state_topics::at_risk);
         self.gauge(

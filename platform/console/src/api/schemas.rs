@@ -159,7 +159,7 @@ pub(crate) async fn delete(
 
 /// The registry's REST interface, for this visitor's changes.
 fn registry(visitor: &Visitor, shared: &ApiState) -> Result<Router, ApiError> {
-    Ok(changeable(visitor, shared)?.part(None).router)
+    Ok(changeable(visitor, shared)?.part().router)
 }
 
 /// The schemas, if the visitor may change them.

@@ -8,8 +8,6 @@ mod schemas;
 mod settings;
 mod subjects;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -20,15 +18,10 @@ use serde_json::json;
 use tower::util::MapRequest;
 
 use self::response::{HandlerResult, MEDIA_TYPES};
-use self::rights::{AuthState, SubjectAuthorizer};
 use crate::store::Store;
 
-/// All paths. With `rights`, they check each user's permissions.
-pub(crate) fn router(store: Store, rights: Option<Arc<dyn SubjectAuthorizer>>) -> Router {
-    let guard = AuthState {
-        store: store.clone(),
-        rights,
-    };
+/// All paths. They check the permissions of a request's account.
+pub(crate) fn router(store: Store) -> Router {
     let router = Router::new()
         .route("/", get(empty).post(empty))
         .route("/schemas", get(schemas::all))
@@ -105,9 +98,9 @@ pub(crate) fn router(store: Store, rights: Option<Arc<dyn SubjectAuthorizer>>) -
         .route("/v1/metadata/id", get(settings::cluster_id))
         .route("/v1/metadata/version", get(settings::server_version))
         .route("/v1/metadata/deployment", get(settings::deployment))
-        .with_state(store)
+        .with_state(store.clone())
         .fallback(no_such_path);
-    let router = router.layer(middleware::from_fn_with_state(guard, rights::check));
+    let router = router.layer(middleware::from_fn_with_state(store, rights::check));
     let router = router.layer(middleware::from_fn(negotiate));
     // Must run before the router looks up the path.
     Router::new().fallback_service(MapRequest::new(router, context::into_subject))

@@ -1,7 +1,5 @@
-//! The users' permissions on subjects. Anonymous users, which connect from the broker's own machine, may do
-//! everything.
+//! The users' permissions on subjects. A request has no user only if no ACLs apply.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
@@ -12,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use klamm_http::acl::{self, CLUSTER, ResourceType};
 use klamm_http::audit::PendingChange;
-use klamm_http::{Account, Peer, Resource, User};
+use klamm_http::{Account, Resource};
 use serde_json::Value;
 
 use super::request::{QueryParams as _, body};
@@ -44,7 +42,7 @@ impl Operation {
 
     /// The Kafka ACL that this operation needs: one on the subject's topic, or on the cluster for the whole registry. A
     /// subject that is named after a record counts as a topic of that name.
-    pub fn right(self, subject: Option<&str>) -> (acl::Operation, Resource<'_>) {
+    fn right(self, subject: Option<&str>) -> (acl::Operation, Resource<'_>) {
         let Some(subject) = subject else {
             return (acl::Operation::AlterConfigs, (ResourceType::Cluster, CLUSTER));
         };
@@ -61,59 +59,30 @@ impl Operation {
     }
 }
 
-/// Checks the users' permissions.
-pub trait SubjectAuthorizer: Send + Sync {
-    /// Whether a user may do this with a subject; `None` is the registry as a whole.
-    fn allow(&self, user: &str, from: IpAddr, operation: Operation, subject: Option<&str>) -> bool;
-}
-
-/// The state of [`check`].
-#[derive(Clone)]
-pub(crate) struct AuthState {
-    pub store: Store,
-    /// Authorizes the users that are configured for the HTTP port, as opposed to Kafka users.
-    pub rights: Option<Arc<dyn SubjectAuthorizer>>,
-}
-
 /// The user of a request, whose permissions are checked.
 #[derive(Clone)]
-pub(crate) enum Requester {
-    PortUser(Arc<dyn SubjectAuthorizer>, Arc<str>, IpAddr),
-    KafkaUser(Account),
-}
+pub(crate) struct Requester(pub Account);
 
 impl Requester {
-    fn from_request(guard: &AuthState, request: &Request) -> Option<Requester> {
-        if let Some(account) = request.extensions().get::<Account>() {
-            return Some(Requester::KafkaUser(account.clone()));
-        }
-        let User(user) = request.extensions().get::<User>()?.clone();
-        let peer = request.extensions().get::<Peer>();
-        let from = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.address.ip());
-        Some(Requester::PortUser(guard.rights.clone()?, user, from))
-    }
-
     pub(crate) fn may(&self, operation: Operation, subject: Option<&str>) -> bool {
-        match self {
-            Requester::PortUser(rights, user, from) => rights.allow(user, *from, operation, subject),
-            Requester::KafkaUser(account) => {
-                let (operation, resource) = operation.right(subject);
-                account.may(operation, resource)
-            }
-        }
+        let (operation, resource) = operation.right(subject);
+        self.0.may(operation, resource)
     }
 
     pub(crate) fn require(&self, operation: Operation, subject: Option<&str>) -> Result<(), RegistryError> {
         if self.may(operation, subject) {
             return Ok(());
         }
-        if let Requester::KafkaUser(account) = self {
-            let (operation, resource) = operation.right(subject);
-            account.deny(REQUEST, operation, resource);
-        }
+        let (right, resource) = operation.right(subject);
+        self.0.deny(REQUEST, right, resource);
         let resource_name =
             subject.map_or("the registry".to_owned(), |subject| format!("Subject: {subject}"));
-        Err(denied(operation, &resource_name))
+        Err(self.denied(operation, &resource_name))
+    }
+
+    fn denied(&self, operation: Operation, resource_name: &str) -> RegistryError {
+        let denial = format!("User is denied operation {} on {resource_name}", operation.name());
+        RegistryError::Denied(self.0.with_remedy(denial))
     }
 
     /// A schema is readable with any of its subjects. The refusal names none of them.
@@ -128,7 +97,7 @@ impl Requester {
             .first()
             .ok_or_else(|| RegistryError::IdNotFound(schema.to_owned()))?;
         self.require(Operation::Read, Some(first))
-            .map_err(|_| denied(Operation::Read, &format!("Schema: {schema}")))
+            .map_err(|_| self.denied(Operation::Read, &format!("Schema: {schema}")))
     }
 
     /// A schema shows the content of those that it refers to.
@@ -137,13 +106,9 @@ impl Requester {
         references.try_for_each(|reference| self.require(Operation::Read, Some(&reference.subject)))
     }
 
-    /// Begins a change for the audit log. Only a Kafka user may come without an HTTP request, as the owner of a query.
+    /// Begins a change for the audit log.
     pub(crate) fn begin_change(requester: Option<&Requester>, what: String) -> PendingChange {
-        let account = match requester {
-            Some(Requester::KafkaUser(account)) => Some(account),
-            Some(Requester::PortUser(..)) | None => None,
-        };
-        PendingChange::begin(account, REQUEST, what)
+        PendingChange::begin(requester.map(|requester| &requester.0), REQUEST, what)
     }
 }
 
@@ -194,12 +159,12 @@ fn accessed_resource<'a>(
 
 /// Checks the rights of a request's user, and writes changes to the audit log.
 pub(crate) async fn check(
-    State(guard): State<AuthState>,
+    State(store): State<Store>,
     params: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,
     next: Next,
 ) -> Response {
-    let requester = Requester::from_request(&guard, &request);
+    let requester = request.extensions().get().cloned().map(Requester);
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let accessed_resource = match &params {
         Ok(params) => accessed_resource(&method, &path, params.iter()),
@@ -212,7 +177,7 @@ pub(crate) async fn check(
     );
     let change = is_change.then(|| Requester::begin_change(requester.as_ref(), format!("{method} {path}")));
     let response = match requester {
-        Some(requester) => run_as(requester, guard, accessed_resource, request, next).await,
+        Some(requester) => run_as(requester, store, accessed_resource, request, next).await,
         None => next.run(request).await,
     };
     if let Some(change) = change {
@@ -224,7 +189,7 @@ pub(crate) async fn check(
 /// Refuses a request that its user has no right to, and leaves subjects out of lists that the user may not read.
 async fn run_as(
     requester: Requester,
-    guard: AuthState,
+    store: Store,
     accessed_resource: AccessedResource,
     request: Request,
     next: Next,
@@ -241,15 +206,9 @@ async fn run_as(
             AccessedResource::Registry => requester.require(Operation::Write, None),
             AccessedResource::Subject(operation, subject) => {
                 requester.require(*operation, Some(subject))?;
-                if matches!(requester, Requester::PortUser(..)) {
-                    return Ok(());
-                }
                 // Any user who may write a subject can make it an alias of any other.
-                let resolved = guard
-                    .store
-                    .query(|state| Ok(state.resolve_alias(subject)))
-                    .await?;
-                let of_alias = |_| denied(*operation, &format!("Subject: {subject}"));
+                let resolved = store.query(|state| Ok(state.resolve_alias(subject))).await?;
+                let of_alias = |_| requester.denied(*operation, &format!("Subject: {subject}"));
                 requester.require(*operation, Some(&resolved)).map_err(of_alias)?;
                 body(&content).map_or(Ok(()), |candidate| requester.require_references(&candidate))
             }
@@ -259,7 +218,7 @@ async fn run_as(
                 let check = |state: &_| {
                     requester.require_schema(schema, &subjects(state, schema, parameters.text("subject")))
                 };
-                guard.store.query(check).await
+                store.query(check).await
             }
         }
     };
@@ -287,13 +246,6 @@ async fn run_as(
     });
     head.headers.remove(axum::http::header::CONTENT_LENGTH);
     Response::from_parts(head, Body::from(Value::Array(items).to_string()))
-}
-
-fn denied(operation: Operation, resource_name: &str) -> RegistryError {
-    RegistryError::Denied(format!(
-        "User is denied operation {} on {resource_name}",
-        operation.name()
-    ))
 }
 
 /// The subjects of the schema with this guid, or with this id in the context that a request for `subject` gets.

@@ -6,6 +6,7 @@
 //! | to | right |
 //! |---|---|
 //! | see a stream or table | DESCRIBE of its topic |
+//! | declare a stream, table or type | WRITE of any topic, or CREATE or ALTER of its own |
 //! | see a query | being its owner, or READ of its sources and DESCRIBE of its sink |
 //! | start a query | READ of its sources, WRITE of its sink |
 //! | replace, alter, drop, pause or terminate | being the owner, or ALTER of the topic or sink |
@@ -199,6 +200,26 @@ pub(crate) fn check(
     }
     if let Some(topic) = &applied.topic {
         require(account, Operation::Describe, &topic.name)?;
+    }
+    // All users share the names, so a user who only reads takes none. One who runs queries has to declare their sources.
+    let topic = applied.topic.as_ref().map(|topic| topic.name.as_str());
+    let manages = |topic| {
+        [Operation::Create, Operation::Alter]
+            .iter()
+            .any(|right| is_authorized(account, *right, topic))
+    };
+    if (topic.is_some() || matches!(parsed.statement, Statement::CreateType { .. }))
+        && !account.writes_anywhere()
+        && !topic.is_some_and(manages)
+    {
+        let denial = account.deny(
+            AUDIT_REQUEST_NAME,
+            Operation::Write,
+            (ResourceType::Topic, topic.unwrap_or("*")),
+        );
+        return Err(format!(
+            "{denial}. All users share streams, tables and types, so a user who may write to no topic declares none"
+        ));
     }
     if let Some(query) = applied.started.as_ref().and_then(|id| after.queries.get(id)) {
         input_topics(&after, query).try_for_each(|topic| require(account, Operation::Read, topic))?;

@@ -258,10 +258,10 @@ impl Server {
                 continue;
             }
             let services = self.services.for_sources(&shared.metastore, &query.plan.sources);
-            let services = match shared.owners.of_query(id) {
-                Some(owner) => Account::restore(self.brokers.as_ref(), owner)
-                    .map(|account| services.for_account(account)),
-                None => Ok(services),
+            let services = match Account::of_owner(self.brokers.as_ref(), shared.owners.of_query(id)) {
+                Ok(Some(owner)) => Ok(services.for_account(owner)),
+                Ok(None) => Ok(services),
+                Err(reason) => Err(reason),
             };
             match services
                 .map_err(std::io::Error::other)

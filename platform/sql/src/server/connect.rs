@@ -32,8 +32,8 @@ enum ConnectEndpoint {
     At(Uri, AnonymousAccess),
 }
 
-/// Which unauthenticated clients of the SQL port could also reach Connect's own port. Unauthenticated means without an
-/// [`Account`]. A password from `klamm.http.users` makes no difference, because it only opens the ports that its user
+/// Which unauthenticated clients of the SQL port could also reach Connect's own port. Unauthenticated means without the
+/// [`Account`] of a login. A password from `klamm.http.users` makes no difference, because it only opens the ports that its user
 /// can reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AnonymousAccess {
@@ -199,7 +199,14 @@ impl ConnectSession {
         match endpoint {
             _ if reaches_connect || self.is_console => Ok(()),
             // Connect itself checks that the account may manage connectors.
-            ConnectEndpoint::InProcess(..) if self.account.is_some() => Ok(()),
+            ConnectEndpoint::InProcess(..)
+                if self
+                    .account
+                    .as_ref()
+                    .is_some_and(|account| !account.is_anonymous()) =>
+            {
+                Ok(())
+            }
             ConnectEndpoint::At(..) => Err(RestError::generic(
                 40300,
                 "Connect's URL is a loopback address (--connect-url), so only the SQL server's own machine may send \
@@ -271,6 +278,7 @@ mod tests {
             tls: Some(Tls {
                 keystore: "keys".into(),
                 truststore: Some("authorities".into()),
+                ..Tls::default()
             }),
             ..Settings::default()
         };
@@ -299,6 +307,7 @@ mod tests {
         assert!(console.check(&endpoint).is_ok());
         head.extensions.insert(Peer {
             address: (Ipv4Addr::LOCALHOST, 1).into(),
+            reached: Ipv4Addr::LOCALHOST.into(),
             has_tls: false,
         });
         let Ok(local) = ConnectSession::from_request_parts(&mut head, &()).await;

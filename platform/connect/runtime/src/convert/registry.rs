@@ -265,7 +265,9 @@ fn parse_response((status, text): (u16, String)) -> Result<String, ConnectError>
             "{reason}. If the new schema is meant, lower the subject's compatibility level, and restart the task"
         )),
         404 | 422 if is_own => ConnectError::Record(reason),
-        401 => Login::Registry.refusal(reason),
+        401 => Login::Registry.refusal(format!(
+            "{reason}. A converter logs in with basic.auth.credentials.source=USER_INFO and basic.auth.user.info=NAME:PASSWORD"
+        )),
         400 | 403 => ConnectError::Refused(reason),
         _ => ConnectError::Unavailable(reason),
     })

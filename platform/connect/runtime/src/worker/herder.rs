@@ -202,6 +202,10 @@ async fn work_as_owner(
             return work(shared, plugins, unit, assignment, stopping).await;
         }
         Ok(None) => return work(shared, plugins, unit, assignment, stopping).await,
+        // It was allowed when it was made, and the ACLs limit what it reads and writes.
+        Ok(Some(owner)) if owner.is_anonymous() => {
+            return work(shared, plugins, unit, assignment, stopping).await;
+        }
         Ok(Some(owner)) => {
             let (sender, receiver) = watch::channel(());
             let guard = async {

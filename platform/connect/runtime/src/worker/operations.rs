@@ -181,12 +181,18 @@ impl Worker {
         if !lines.is_empty() {
             own["trace"] = lines.join("\n").into();
         }
-        Ok(json!({
+        let mut status = json!({
             "name": name,
             "connector": own,
             "tasks": (0..connector.tasks.len()).map(task).collect::<Vec<_>>(),
             "type": self.direction(&connector.settings, &state).map_or("unknown", Direction::name),
-        }))
+        });
+        if (self.shared.owner(&connector.settings))
+            .is_ok_and(|owner| owner.is_some_and(|owner| owner.is_anonymous()))
+        {
+            status["needs_owner"] = true.into();
+        }
+        Ok(status)
     }
 
     /// Warnings about the settings that a stored connector ignores.
@@ -404,7 +410,7 @@ impl Worker {
             self.check_server(plugin, name, &raw_config).await?;
         }
         let old_owner = before.as_ref().and_then(|before| self.shared.owner(before).ok()?);
-        let is_orphan = old_owner.is_some_and(|owner| owner.check_login().is_err());
+        let is_orphan = old_owner.is_some_and(|owner| owner.is_anonymous() || owner.check_login().is_err());
         let owner = before
             .and_then(|mut before| before.remove(OWNER))
             .filter(|_| !is_orphan);

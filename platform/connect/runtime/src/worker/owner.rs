@@ -1,7 +1,8 @@
 //! The user of the brokers who made a connector. Its tasks use the cluster with that user's rights.
 //!
 //! The owner is stored among the connector's settings, so that no task has settings without their owner. The REST
-//! interface neither shows nor takes that setting. A connector without an owner has the worker's rights.
+//! interface neither shows nor takes that setting. A connector without an owner is `User:ANONYMOUS` in a broker with
+//! ACLs, and elsewhere has the worker's rights.
 
 use klamm_client::Cluster;
 use klamm_http::Account;
@@ -37,7 +38,7 @@ pub(crate) fn authorize(account: &Account, options: &Options) -> Result<(), Stri
     }
     let denial = account.deny(REQUEST, Operation::Alter, group);
     Err(format!(
-        "{denial}, which connectors need. Only an ACL for exactly this operation and name gives it"
+        "{denial}. Connectors need that right, and only an ACL for exactly this operation and name gives it"
     ))
 }
 
@@ -47,12 +48,8 @@ impl WorkerShared {
     /// # Errors
     /// [`ConnectError::Refused`] if this worker cannot act as that user.
     pub(crate) fn owner(&self, raw_config: &RawConfig) -> Result<Option<Account>, ConnectError> {
-        let restore = |stored: &String| Account::restore(self.brokers.as_ref(), stored);
-        raw_config
-            .get(OWNER)
-            .map(restore)
-            .transpose()
-            .map_err(ConnectError::Refused)
+        let stored = raw_config.get(OWNER).map(String::as_str);
+        Account::of_owner(self.brokers.as_ref(), stored).map_err(ConnectError::Refused)
     }
 
     /// The cluster with the rights of the owner in stored settings, and with those to a task's own resources.

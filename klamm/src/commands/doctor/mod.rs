@@ -2,7 +2,10 @@
 //!
 //! It checks the configuration, in the same way whether or not a broker runs. Then it checks the present state: it
 //! queries a running broker on its admin port (`admin/health`), or checks the ports if no broker responds. With a FILE,
-//! problems of the state are only notes, so that the exit code depends on that file alone.
+//! problems of the state are only notes, so that the exit code depends on that file alone. The notes also say whom the
+//! file keeps out (`access`).
+
+mod access;
 
 use std::io::Write;
 use std::path::Path;
@@ -11,11 +14,12 @@ use axum::response::IntoResponse;
 use klamm_broker::config::{BrokerConfig, Values};
 use klamm_broker::server::{BindError, BoundListeners};
 use klamm_cli::{Failure, Format, FormatArgs};
-use klamm_http::{HttpServer, Listener, PlatformService, Settings, Tls, parse_listeners};
+use klamm_consensus::stored_image;
+use klamm_http::{HttpServer, Listener, PlatformService, parse_listeners};
 use klamm_security::Secret;
 use klamm_storage::sys::{Fs, RealFs};
 use klamm_support::web;
-use rustix::fs::{Access, access};
+use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -104,6 +108,11 @@ pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
                 );
             }
             check(&loaded.config, container.is_own_image(), &mut findings).await;
+            if arguments.settings.file.is_some() {
+                for (consequence, remedy) in access::consequences(&loaded.config, container.is_own_image()) {
+                    state.add("Access", consequence, remedy);
+                }
+            }
             check_state(&loaded.config, &mut state).await
         }
     };
@@ -155,6 +164,14 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
     if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
         findings.add("Settings", problem, NO_START);
     }
+    let needs_authorizer = || {
+        stored_image(&RealFs, &config.metadata_log_dir).is_some_and(|image| image.security.needs_authorizer())
+    };
+    if config.security.exposes(true) && needs_authorizer() {
+        let problem = "The data is protected by ACLs, and the settings have no authorizer.class.name. To open it to every client \
+                       on purpose, set klamm.acls.ignore=true.";
+        findings.add("Settings", problem, NO_START);
+    }
     check_bucket(config, findings).await;
     // The check binds free ports, so that it can test keys and hosts while a broker holds the configured ones.
     let mut trial = config.clone();
@@ -189,19 +206,10 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
         if parts::is_port_withheld(config, name) {
             continue;
         }
-        let mut listeners = parse_listeners(set(name).unwrap_or_default()).unwrap_or_default();
-        for listener in &mut listeners {
+        let mut settings = parts::port_listeners::read(config, name, in_container).unwrap_or_default();
+        for listener in &mut settings.listeners {
             ports.push((name, listener.host.clone(), std::mem::take(&mut listener.port)));
         }
-        let tls = set("klamm.http.keystore.location").map(|keystore| Tls {
-            keystore: keystore.into(),
-            truststore: set("klamm.http.truststore.location").map(Into::into),
-        });
-        let settings = Settings {
-            listeners,
-            tls,
-            ..Default::default()
-        };
         let empty = PlatformService::new("doctor", axum::Router::new(), |status, _| status.into_response());
         match HttpServer::open(settings, empty).await {
             Ok(opened) => opened.stop().await,
@@ -218,7 +226,7 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
         } else {
             nearest(file.parent().unwrap_or(file))
         };
-        if let Err(error) = access(there, Access::WRITE_OK) {
+        if let Err(error) = rustix::fs::access(there, Access::WRITE_OK) {
             let problem = format!("klamm.audit.file: {} cannot be written: {error}.", file.display());
             findings.add("Settings", problem, NO_START);
         }
@@ -249,7 +257,7 @@ fn check_dir(dir: &Path, findings: &mut Findings) {
         let problem = format!("{} is not a directory.", there.display());
         return findings.add("LogDir", problem, "`log.dirs` chooses another directory.");
     }
-    if let Err(error) = access(there, Access::WRITE_OK | Access::EXEC_OK) {
+    if let Err(error) = rustix::fs::access(there, Access::WRITE_OK | Access::EXEC_OK) {
         findings.add(
             "LogDir",
             format!("This user may not write to {}: {error}.", there.display()),
@@ -277,7 +285,7 @@ async fn check_state(config: &BrokerConfig, findings: &mut Findings) -> String {
             findings.add(
                 "Login",
                 format!("The {role} that runs here has other users than these settings name."),
-                "Name its own settings, which have klamm.metrics.users: `klamm doctor FILE`.",
+                "Name its own settings, which have klamm.metrics.users: `klamm doctor FILE`. Or set KLAMM_ADMIN_USER=NAME:PASSWORD.",
             );
             return format!("A {role} runs here, but does not report its health.");
         }
@@ -304,8 +312,9 @@ async fn fetch_health(values: &Values) -> Result<Option<Health>, String> {
     let listener = listeners.first().ok_or("its admin port is off")?;
     let users = ["klamm.metrics.users", "klamm.admin.users", "klamm.http.users"];
     let users = users.map(|name| values.find(name).0.unwrap_or_default());
-    let users = users
-        .into_iter()
+    let own = std::env::var("KLAMM_ADMIN_USER").unwrap_or_default();
+    let users = std::iter::once(own.as_str())
+        .chain(users)
         .find(|users| !users.trim().is_empty())
         .unwrap_or_default();
     let user = users
