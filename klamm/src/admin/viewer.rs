@@ -71,20 +71,18 @@ impl Viewers {
         if let Some(account) = head.extensions.get::<Account>() {
             return account.may(operation, resource);
         }
+        if head.extensions.get::<User>().is_some() {
+            return true;
+        }
         let Some(peer) = head.extensions.get::<Peer>() else {
             return false;
         };
         let is_stranger = head.extensions.get::<Stranger>().is_some() && self.has_logins;
-        match head.extensions.get::<User>() {
-            Some(_) => true,
+        let (anonymous, from) = (Identity::anonymous(), peer.address.ip());
+        match is_stranger {
             // The nodes may be ANONYMOUS to each other, and so a super user.
-            None if is_stranger => {
-                self.rights
-                    .name(&Identity::anonymous(), peer.address.ip(), operation, resource)
-            }
-            None => self
-                .rights
-                .permit(&Identity::anonymous(), peer.address.ip(), operation, resource),
+            true => self.rights.name(&anonymous, from, operation, resource),
+            false => self.rights.permit(&anonymous, from, operation, resource),
         }
     }
 }
