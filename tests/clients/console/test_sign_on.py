@@ -173,7 +173,7 @@ def site(authority):
                 **quorum_settings(node, port, {1: controller_port}),
                 "controller.listener.names": "CONTROLLER",
                 "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-                "super.users": "User:ANONYMOUS",
+                "super.users": "User:ANONYMOUS;User:ops",
             }
             nodes.append(stack.enter_context(started(port, **own)))
         site = Site(authority, url, nodes)
@@ -363,6 +363,7 @@ def test_a_broker_starts_while_its_provider_is_down_and_a_session_ends_with_its_
     own = {
         **settings(authority, provider_port, url),
         "klamm.admin.listeners": url,
+        "klamm.metrics.users": "ops:secret",
         "klamm.console.session.key": "0123456789abcdef" * 2,
         "klamm.console.oidc.name.claim": "email",
         "klamm.console.oidc.claim.check": "'shop' in @.groups",
@@ -373,7 +374,7 @@ def test_a_broker_starts_while_its_provider_is_down_and_a_session_ends_with_its_
         visitor = Visitor(authority, console.url)
 
         def is_down():
-            return b"KlammIdentityProviderDown" in visitor.send("/health").body
+            return b"KlammIdentityProviderDown" in visitor.send("/health", headers=OPS).body
 
         eventually(is_down, "the provider shows in health")
         assert problem(visitor.redirect("/sign-on/start")) == "unavailable"
@@ -408,6 +409,6 @@ def test_a_broker_starts_while_its_provider_is_down_and_a_session_ends_with_its_
         console.broker.stop()
         console.broker.settings["klamm.console.session.max.age.ms"] = age_seconds * 1000
         console.broker.start()
-        eventually(lambda: visitor.send("/health/ready").status == 200, "the broker is ready")
+        eventually(lambda: visitor.send("/health/ready", headers=OPS).status == 200, "the broker is ready")
         eventually(lambda: visitor.user() is None, "the session expires")
         assert time.time() - signed_in > age_seconds - 2
