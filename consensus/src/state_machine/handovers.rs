@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::ids::{BrokerId, TopicId};
 
 use crate::image::{MetadataImage, NO_LEADER};
+use crate::lease::lease_session_ticks;
 use crate::record::MetadataRecord;
 use crate::request::ControllerRequest;
 
@@ -102,11 +103,11 @@ impl Handovers {
     }
 
     /// Whether a planned change may replace these leaders now, because each has returned its lease. It does not wait
-    /// for an inactive broker.
+    /// for an inactive broker, or for one whose registration names no lease.
     pub(super) fn may_replace(&self, leaders: &BTreeSet<BrokerId>, image: &MetadataImage) -> bool {
         let brokers = leaders.iter().filter_map(|id| image.broker(*id));
         brokers
-            .filter(|broker| broker.is_active())
+            .filter(|broker| broker.is_active() && lease_session_ticks(broker).is_some())
             .all(|broker| self.recalls.get(&broker.id) == Some(&Recall::Returned))
     }
 
