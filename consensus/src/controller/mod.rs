@@ -9,6 +9,7 @@
 
 mod backlog;
 mod brokers;
+mod collision;
 mod configs;
 mod cordon;
 mod departures;
@@ -33,13 +34,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use backlog::{Departure, StepBudget, Sweep};
+pub use collision::hide_colliding_topic;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::bug::PlantedBug;
 use partition::{LeaderCandidates, MinIsr, PartitionChange};
 pub(crate) use parts::RequestParts;
 pub(crate) use sessions::{BrokerSessions, FenceCause};
-pub use topics::hide_colliding_topic;
 
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{CollectMap, ErrorCode, Str, Uuid};
 
+use super::collision::COLLISION;
 use super::placement::without_full_brokers;
 use super::{DecisionBuilder, MAX_PARTITIONS_PER_REQUEST, invalid_request};
 use crate::api_error::ApiError;
@@ -19,17 +20,6 @@ use crate::state_topics::StateTopic;
 /// The longest topic name, in bytes: with the partition's number appended, it must be a valid file name.
 const MAX_NAME_LENGTH: usize = 249;
 const KRAFT_TOPIC: &str = "__cluster_metadata";
-
-/// Kafka's words before the name of the topic that a new one collides with.
-const COLLISION: &str = "collides with existing topic: ";
-
-/// Removes the existing topic's name from the message about a collision, unless the client may see that topic. Returns
-/// `None` if the message can stay.
-pub fn hide_colliding_topic(message: &str, may_see: impl FnOnce(&str) -> bool) -> Option<String> {
-    let (beginning, other) = message.split_once(COLLISION)?;
-    (!may_see(other))
-        .then(|| format!("{beginning}collides with an existing topic, since '.' and '_' count as equal."))
-}
 
 impl DecisionBuilder<'_> {
     pub(super) fn create_topics(&mut self, topics: Vec<NewTopic>, validate_only: bool) -> ControllerResponse {
