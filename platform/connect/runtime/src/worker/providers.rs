@@ -99,7 +99,7 @@ mod tests {
         std::fs::write(directory.path().join("db"), "${env:PATH} ").unwrap();
         assert_eq!(
             resolved("${env:CARGO_PKG_NAME}:${mounted:db}@").unwrap(),
-            "klamm-connect:${env:PATH} @"
+            "klamm-connect-runtime:${env:PATH} @"
         );
         for file in ["", "..", "../db", "a/b"] {
             assert!(
@@ -129,7 +129,10 @@ mod tests {
         };
         let file = format!("a${{file:{}:password}}b", path.display());
         assert_eq!(resolved(&file).unwrap(), "as3=cretb");
-        assert_eq!(resolved("${env:CARGO_PKG_NAME}").unwrap(), "klamm-connect");
+        assert_eq!(
+            resolved("${env:CARGO_PKG_NAME}").unwrap(),
+            "klamm-connect-runtime"
+        );
         assert_eq!(
             resolved("${topic} ${other:x} ${").unwrap(),
             "${topic} ${other:x} ${"
