@@ -103,7 +103,7 @@ pub(crate) enum ReplicaEvent {
     },
     /// A log has its first record that no background sync covers.
     Unsynced(IoQueueId, LogKey),
-    /// A reader waits for a sync of a log.
+    /// A log needs a sync at the bounded rate.
     SyncAwaited(IoQueueId, LogKey),
     /// The checkpoints are out of date.
     CheckpointDue,

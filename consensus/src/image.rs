@@ -11,7 +11,7 @@ use std::sync::Arc;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{CollectMap, Str, Uuid};
 use klamm_storage::LogKey;
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::backup::BackupsImage;
 use crate::deleted::DeletedTopics;
@@ -49,6 +49,8 @@ pub struct MetadataImage {
     pub backups: BackupsImage,
     pub(crate) topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
     pub(crate) deleted: DeletedTopics,
+    /// The topics that [follow the cluster](crate::growth).
+    pub(crate) following: RedBlackTreeSetSync<TopicId>,
     /// The number of partitions of all topics.
     pub(crate) partition_count: usize,
     pub(crate) index: crate::partition_index::PartitionIndex,
@@ -107,7 +109,7 @@ pub fn safe_min_isr(replicas: usize) -> usize {
 }
 
 impl PartitionState {
-    /// The `min.insync.replicas` of this partition with `klamm.cluster.safe.defaults`, unless a setting says otherwise.
+    /// The `min.insync.replicas` of this partition, unless a setting says otherwise.
     ///
     /// A stored ELR may name the one of two replicas that has left the ISR. That replica can be elected, so the leader
     /// must not commit records alone then.

@@ -23,9 +23,11 @@ mod bootstrap;
 mod deleted;
 mod download;
 mod follower;
+mod growth;
 mod key_set;
 mod lease;
 mod membership;
+mod min_isr;
 mod node;
 mod output;
 mod partition_index;
@@ -46,14 +48,16 @@ pub use api_error::ApiError;
 pub use applied::{MetadataFailure, PublishedImage};
 pub use backup::{BackupChanged, BackupsImage, InheritedTier, TAKEN_OVER, TiersInherited};
 pub use bootstrap::{BootstrapError, BootstrapMetadata};
-pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_DEFAULTS, TopicDefaults};
+pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_REPLICAS, TopicDefaults};
 pub use download::SnapshotChunkRequest;
 pub use follower::{LogContent, LogFetchResponse, MetadataFollower};
+pub use growth::{GROWING_PARTITIONS_MAX, GrowthReport};
 pub use image::{
     Broker, ConfigResource, Endpoint, ImageChange, LOSS_EPOCH_STEP, MetadataDelta, MetadataImage, NO_LEADER,
     PartitionState, Topic, Voter, safe_min_isr,
 };
 pub use lease::{LEASE_FEATURE, SESSION_HEARTBEATS, lease_feature_level, lease_ms};
+pub use min_isr::MIN_ISR_FEATURE;
 pub use node::{
     FirstVoter, METADATA_LOG, MetadataNode, MetadataOptions, OpenError, QuorumReplica, QuorumState,
 };
@@ -65,7 +69,8 @@ pub use recovery::{QuorumRecovery, RETIRED_DIRECTORIES, RecoveryError, stored_im
 pub use replay::replay;
 pub use replay_error::ReplayError;
 pub use reports::{
-    LogSummary, REPORTED_EPOCHS_MAX, REPORTS_FEATURE, REPORTS_MAX, ReplicaReport, ReplicaState, SyncedRun,
+    COMMIT_SYNC_FEATURE, LogSummary, REPORTED_EPOCHS_MAX, REPORTS_FEATURE, REPORTS_MAX, ReplicaReport,
+    ReplicaState, SyncedRun,
 };
 pub use request::{
     BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ConfigEdit, ConfigEdits, ConfigOp,
@@ -77,8 +82,6 @@ pub use tick::TICK_MS;
 pub use tiers::{
     PartitionTier, TIER_CHANGES_MAX, TIER_FEATURE, TierChange, TierStep, TiersChanged, TiersImage,
 };
-
-pub use self::state_machine::safe_defaults;
 
 #[cfg(test)]
 mod response_tests;

@@ -187,6 +187,9 @@ pub struct TopicCreated {
     pub partitions: Vec<PartitionRecord>,
     /// Settings that differ from the defaults.
     pub configs: Vec<ConfigRecord>,
+    /// Whether it gets more replicas when the cluster grows, since nobody has chosen their number.
+    #[field(versions = "1+", tagged = "1+", tag = 0)]
+    pub follows_cluster: bool,
 }
 
 /// A partition's replicas and leader.

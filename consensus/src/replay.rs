@@ -241,6 +241,7 @@ fn create_topic(
     if let Some(metric) = metric_name(&name) {
         image.names_by_metric.insert_mut(Str::from(metric), name.clone());
     }
+    image.review_following(&topic, r.follows_cluster);
     put_topic(image, delta, None, topic);
     if !r.configs.is_empty() {
         edit_configs(image, delta, ConfigResource::Topic(name), &r.configs);
@@ -255,6 +256,7 @@ fn delete_topic(
 ) -> Result<(), ReplayError> {
     let topic = image.topic(id).cloned().ok_or(ReplayError::NoTopic(id))?;
     image.topics.remove_mut(&id);
+    image.following.remove_mut(&id);
     image.deleted.push(id);
     image.tiers.drop_topic(delta, id);
     image.partition_count -= topic.partitions.len();
@@ -321,6 +323,7 @@ fn change_partitions(
         {
             continue;
         }
+        image.on_replicas_changed(&before, &after, &positions);
         let after = store_topic(image, after);
         if let Some(revisions) = &mut revisions {
             revisions.note(&before, &after, &positions);

@@ -110,6 +110,9 @@ impl LogSummary {
     }
 }
 
+/// A broker names this among its features if it syncs the records that no second replica has before it commits them.
+pub const COMMIT_SYNC_FEATURE: &str = "klamm.commit.sync";
+
 /// The topics whose records a broker process acknowledged only after a sync. A crash has lost none of those records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncedRun {

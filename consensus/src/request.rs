@@ -7,6 +7,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::api_error::ApiError;
 use crate::backup::BackupChanged;
+use crate::growth::GrowthReport;
 use crate::image::{ConfigResource, Configs, Endpoint, PartitionState};
 use crate::reports::{ReplicaReport, SyncedRun};
 use crate::security::{SecurityRequest, SecurityResponse};
@@ -169,6 +170,8 @@ pub struct BrokerHeartbeat {
     pub full_directory_ids: Vec<Uuid>,
     /// Replicas whose state the controller has to know.
     pub replicas: Vec<ReplicaReport>,
+    /// Sent every few seconds while topics lack replicas.
+    pub growth: Option<GrowthReport>,
 }
 
 /// The response to a heartbeat.

@@ -189,7 +189,7 @@ mod tests {
             topic_id: TOPIC,
             name: "t".into(),
             partitions: vec![partition_record(&state(0)); 8],
-            configs: Vec::new(),
+            ..TopicCreated::default()
         };
         publish(&mut applied, [created.into()]);
         let epochs = |image: &MetadataImage| -> Vec<i32> {

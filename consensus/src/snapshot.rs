@@ -310,8 +310,7 @@ fn deletion(id: TopicId) -> [MetadataRecord; 2] {
     let created = TopicCreated {
         topic_id: id.0,
         name: "deleted".into(),
-        partitions: Vec::new(),
-        configs: Vec::new(),
+        ..TopicCreated::default()
     };
     [created.into(), TopicDeleted { topic_id: id.0 }.into()]
 }
@@ -443,6 +442,7 @@ fn created(image: &MetadataImage, topic: &Topic) -> TopicCreated {
         name: topic.name.clone(),
         partitions: topic.partitions.iter().map(partition_record).collect(),
         configs: config_records(configs.into_iter().flat_map(|c| c.iter())),
+        follows_cluster: image.following.contains(&topic.id),
     }
 }
 

@@ -40,7 +40,6 @@ pub(crate) use dispute::DisputeOutcome;
 use dispute::{LogDispute, Participation};
 pub(crate) use formation::FormationConfig;
 use formation::formed_by;
-pub use formation::safe_defaults;
 use leader::LeaderState;
 
 /// The state on disk when the node starts.

@@ -42,10 +42,6 @@ impl ConfigRules for AnyConfig {
         Ok(())
     }
 
-    fn is_set(&self, name: &str) -> bool {
-        name != "min.insync.replicas"
-    }
-
     fn internal_topics(&self) -> Vec<(&'static str, i16)> {
         vec![("internal", 3)]
     }
@@ -87,6 +83,7 @@ pub(crate) fn any_request(random: &mut Random, image: &MetadataImage) -> Control
         }
         8 | 9 => ControllerRequest::Heartbeat(BrokerHeartbeat {
             replicas: Vec::new(),
+            growth: None,
             broker_id: broker,
             broker_epoch: epoch,
             metadata_index: random.below(1_000),

@@ -77,6 +77,8 @@ pub enum PlantedBug {
     IgnoredLease,
     /// The check before a node stops looks only at the partitions.
     IgnoredQuorum,
+    /// A leader without a second replica commits records before it has synced them.
+    UnsyncedCommit,
 }
 
 impl PlantedBug {
@@ -115,6 +117,7 @@ impl PlantedBug {
         ("uncompared-logs", PlantedBug::UncomparedLogs),
         ("sent-as-acknowledged", PlantedBug::SentAsAcknowledged),
         ("ignored-quorum", PlantedBug::IgnoredQuorum),
+        ("unsynced-commit", PlantedBug::UnsyncedCommit),
     ];
 
     /// Whether this thread's broker has this bug.

@@ -79,17 +79,20 @@ pub(crate) fn of_topic(
     safe_min_isr: usize,
 ) -> Vec<DescribedConfig> {
     let mut described = describe_topic(&cx.config.values, overrides);
-    let is_min_isr_set = overrides.contains_key(MIN_ISR) || cx.config.values.set(MIN_ISR).is_some();
-    if !is_min_isr_set
-        && safe_min_isr < cx.config.topic_defaults.min_insync_replicas as usize
-        && let Some(min_isr) = described.iter_mut().find(|config| config.setting.name == MIN_ISR)
-    {
-        // The first synonym is the value in force. The last one stays the default for three replicas.
-        min_isr.value = Some(safe_min_isr.to_string());
-        min_isr.synonyms[0].value.clone_from(&min_isr.value);
-    }
+    describe_default(&mut described, MIN_ISR, safe_min_isr);
     described.sort_by_key(|described| described.setting.name);
     described
+}
+
+/// Shows the value in force of a setting whose default follows the cluster.
+fn describe_default(described: &mut [DescribedConfig], name: &str, value: usize) {
+    let config = described.iter_mut().find(|config| config.setting.name == name);
+    if let Some(config) = config.filter(|config| config.source == Source::Default) {
+        config.value = Some(value.to_string());
+        for synonym in &mut config.synonyms {
+            synonym.value.clone_from(&config.value);
+        }
+    }
 }
 
 fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<DescribedConfig>, ApiError> {
@@ -116,7 +119,11 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
         Some(ConfigResource::Broker(None)) => Ok(describe_all_brokers(&cx.config.values)),
         // The id must have its plain spelling. Otherwise `1`, `01` and `001` would each get all settings.
         Some(ConfigResource::Broker(Some(_))) if **name == *this.to_string() => {
-            Ok(describe_broker(&cx.config.values))
+            let mut described = describe_broker(&cx.config.values);
+            let factor = cx.image.default_replication_factor();
+            describe_default(&mut described, "default.replication.factor", factor);
+            describe_default(&mut described, MIN_ISR, klamm_consensus::safe_min_isr(factor));
+            Ok(described)
         }
         // As in Kafka, the group need not exist.
         Some(group @ ConfigResource::Group(_)) if !name.is_empty() => {

@@ -38,7 +38,6 @@ use crate::event::{Effect, ProduceStage};
 use crate::job::Job;
 use crate::job::prepare::{PreparedBatch, TopicRules, UnpreparedBatch};
 use crate::metadata::internal_topics::is_internal;
-use crate::replica::durability::confirms_to_source;
 use crate::replica::{AppendResult, ReplicaShard};
 use crate::shard_report::{ControlEvent, TransactionStart};
 use crate::waiting::{WaitLimit, WaitTarget};
@@ -336,7 +335,6 @@ impl Handler<'_> {
     /// Assigns offsets and appends.
     pub(crate) fn append(self, call: PendingProduce) -> NextAction<Produce> {
         let must_verify = self.must_verify();
-        let confirms_to_source = confirms_to_source(self.caller);
         let mut response = ProduceResponse::default();
         let mut positions = SmallList::new();
         let mut levels: SmallList<(LogKey, WaitTarget)> = SmallList::new();
@@ -353,14 +351,9 @@ impl Handler<'_> {
                 });
                 let appended = key.map_err(|code| BatchRejection::from(*code)).and_then(|key| {
                     let (cx, batch) = (&mut *self.cx, partition.batch);
-                    let appended = self.replicas.append_produced(
-                        cx,
-                        key,
-                        batch,
-                        call.acks,
-                        must_verify,
-                        confirms_to_source,
-                    )?;
+                    let appended = self
+                        .replicas
+                        .append_produced(cx, key, batch, call.acks, must_verify)?;
                     Ok((key, appended))
                 });
                 let mut reply = match appended {

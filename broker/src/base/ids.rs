@@ -211,8 +211,8 @@ pub(crate) enum Waiter {
     Marker(u64),
     /// Writes of a share group's state, by the number of their batch.
     ShareState(u64),
-    /// The response to an administrator's deletion or reset of groups' offsets.
-    AdminChange(RequestId),
+    /// The response to a sink's announcement of a batch.
+    Announcement(RequestId),
     /// Dead letters of a share group, by the number of their batch.
     DeadLetters(u64),
     /// This broker's registration.

@@ -560,7 +560,7 @@ impl BrokerConfig {
         TopicConfig::resolve(&self.values, overrides)
     }
 
-    /// Whether the topic or the brokers have a value for `min.insync.replicas`. Without one, a partition needs at most
+    /// Whether the topic or the brokers have a value for `min.insync.replicas`. Without one, a partition needs
     /// its [`safe_min_isr`](klamm_consensus::PartitionState::safe_min_isr).
     pub fn is_min_isr_set(
         &self,
@@ -570,6 +570,12 @@ impl BrokerConfig {
         const NAME: &str = "min.insync.replicas";
         let own = image.configs(&klamm_consensus::ConfigResource::Topic(topic.clone()));
         own.is_some_and(|own| own.contains_key(NAME)) || self.values.set(NAME).is_some()
+    }
+
+    /// The `min.insync.replicas` that this broker was started with. It holds whenever no dynamic setting has a value.
+    pub(crate) fn static_min_isr(&self) -> Option<i16> {
+        let value = self.values.fixed.get("min.insync.replicas")?;
+        Some(value.trim().parse().unwrap_or(i16::MAX))
     }
 
     /// The listener of this name.

@@ -334,7 +334,13 @@ pub fn check_broker_config(name: &str, value: &str, one_broker: bool) -> Result<
         .check(value)
         .map_err(|invalid| format!("Invalid value {value} for configuration {name}: {invalid}"))?;
     match setting.support {
-        Support::Refused(why) => Err(format!("{name} cannot be set: {why}")),
+        Support::Refused(why)
+            if !setting
+                .default
+                .is_some_and(|default| same(setting, default, value)) =>
+        {
+            Err(format!("{name} cannot be set: {why}"))
+        }
         _ => Ok(()),
     }
 }

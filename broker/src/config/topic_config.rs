@@ -280,7 +280,7 @@ pub(crate) fn inherited(setting: &Setting, values: &Values) -> (Option<String>, 
         }
     }
     let default = setting.broker_names.iter().find_map(|name| {
-        let default = values.default_of(table::broker_setting(name)?)?;
+        let default = table::broker_setting(name)?.default?;
         Some(in_topic_units(name, default))
     });
     (default.or(setting.default.map(str::to_owned)), Source::Default)

@@ -110,21 +110,8 @@ impl Values {
     pub fn find(&self, name: &str) -> (Option<&str>, Source) {
         match self.set(name) {
             Some((value, source)) => (Some(value), source),
-            None => (self.default_of(row(name)), Source::Default),
+            None => (row(name).default, Source::Default),
         }
-    }
-
-    /// The default of a broker's setting. Two depend on `klamm.cluster.safe.defaults`.
-    pub(super) fn default_of(&self, setting: &Setting) -> Option<&'static str> {
-        match setting.name {
-            "default.replication.factor" if self.has_safe_defaults() => Some("3"),
-            "min.insync.replicas" if self.has_safe_defaults() => Some("2"),
-            _ => setting.default,
-        }
-    }
-
-    pub(super) fn has_safe_defaults(&self) -> bool {
-        self.boolean("klamm.cluster.safe.defaults")
     }
 
     /// The value of a setting if it was set.
@@ -151,11 +138,8 @@ impl Values {
         let set = layers
             .into_iter()
             .filter_map(|(layer, source)| Some((layer.get(name)?.clone(), source)));
-        set.chain(
-            self.default_of(row(name))
-                .map(|value| (value.to_owned(), Source::Default)),
-        )
-        .collect()
+        set.chain(row(name).default.map(|value| (value.to_owned(), Source::Default)))
+            .collect()
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {

@@ -110,14 +110,15 @@ impl ControlPlane {
         }
     }
 
-    /// Calls the handler of a request once the logs that it needs are open.
+    /// Calls the handler of a request once the logs that it needs are open, and have synced what they have acknowledged.
     pub(super) fn begin_once_open(&mut self, caller: Caller, request: Request) {
         let id = caller.id;
         let logs = self.logs_of(&caller, &request);
         let waiter = Waiter::Request(id);
-        if self
-            .replicas
-            .wait_until_open(&mut self.cx, waiter, logs, OPEN_TIMEOUT_MS)
+        let (cx, replicas) = (&mut self.cx, &mut self.replicas);
+        let uses_high_watermark = matches!(request, Request::ListOffsets(_) | Request::DeleteRecords(_));
+        if replicas.wait_until_open(cx, waiter.clone(), logs.iter().copied(), OPEN_TIMEOUT_MS)
+            || (uses_high_watermark && replicas.wait_for_commit_syncs(cx, waiter, &logs))
         {
             let waiting = PendingState::Logs(Box::new(request));
             self.requests.waiting.insert(id, (caller, waiting));

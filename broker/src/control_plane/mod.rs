@@ -566,9 +566,9 @@ impl ControlPlane {
                 self.coordinators
                     .on_share_records_synced(cx, replicas, number, failed.is_empty());
             }
-            Notification::Settled(Waiter::AdminChange(id), failed) => {
+            Notification::Settled(Waiter::Announcement(id), failed) => {
                 self.coordinators
-                    .on_admin_change_synced(cx, id, failed.is_empty());
+                    .on_announcement_synced(cx, id, failed.is_empty());
             }
             Notification::Settled(other, _) => unreachable!("{other:?} waits for no partition"),
             Notification::Readable(id) => self.on_settled(id, Vec::new()),
@@ -869,7 +869,7 @@ impl ControlPlane {
             other @ (Waiter::Load(..)
             | Waiter::Marker(_)
             | Waiter::ShareState(_)
-            | Waiter::AdminChange(_)
+            | Waiter::Announcement(_)
             | Waiter::DeadLetters(_)) => {
                 unreachable!("{other:?} asks no controller")
             }

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use klamm_consensus::security::AUTHORIZER_FEATURE;
 use klamm_consensus::{
-    BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ControllerRequest, ControllerResponse,
-    Endpoint, LEASE_FEATURE, TICK_MS, lease_feature_level,
+    BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, COMMIT_SYNC_FEATURE, ControllerRequest,
+    ControllerResponse, Endpoint, GrowthReport, LEASE_FEATURE, MIN_ISR_FEATURE, TICK_MS, lease_feature_level,
 };
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
@@ -26,11 +26,14 @@ use crate::log_dirs::LogDirs;
 use crate::metadata::cluster::{COMMON_FEATURES, is_alone};
 use crate::metadata::refusal;
 use crate::replica::Replicas;
+use crate::replica::commit_syncs::syncs_lone_commits;
 
 /// How long to wait for the controller's response before the registration is repeated.
 const TIMEOUT_MS: u64 = 10_000;
 /// How long a heartbeat may wait for a connection, or for the controller on this node.
 const HEARTBEAT_TIMEOUT_MS: u64 = 1_000;
+/// How often a heartbeat has a growth report, which walks the topics that follow the cluster.
+const GROWTH_REPORT_MS: u64 = 5_000;
 
 /// Why a node without an authorizer does not serve a cluster that needs one.
 pub(super) const UNPROTECTED: &str = "this cluster's data is protected by ACLs, and this node has no authorizer to enforce them: set \
@@ -47,6 +50,7 @@ pub(super) struct Registration {
     /// Whether a request to the controller is in flight.
     is_in_flight: bool,
     next_heartbeat_ms: u64,
+    next_growth_report_ms: u64,
     /// When the latest heartbeat was sent.
     sent_ms: u64,
     /// The lease that its response may grant.
@@ -68,6 +72,7 @@ impl Registration {
             is_registered: false,
             is_in_flight: false,
             next_heartbeat_ms: 0,
+            next_growth_report_ms: 0,
             sent_ms: 0,
             requested_lease: None,
             unreported_since_ms: None,
@@ -105,9 +110,18 @@ impl Registration {
                 lost_directory_ids: replicas.dirs().failed_ids(),
                 full_directory_ids: replicas.dirs().blocked_ids(cx),
                 replicas: replicas.take_reports(cx),
+                growth: self.growth_report(cx, replicas),
             });
             cx.send_to_controller(Waiter::Heartbeat, request, HEARTBEAT_TIMEOUT_MS);
         }
+    }
+
+    fn growth_report(&mut self, cx: &Context, replicas: &mut Replicas) -> Option<GrowthReport> {
+        if cx.now.elapsed_ms < self.next_growth_report_ms {
+            return None;
+        }
+        self.next_growth_report_ms = cx.now.elapsed_ms + GROWTH_REPORT_MS;
+        replicas.growth_report(cx)
     }
 
     /// The reason why the broker has to exit, if the controller has not registered it in time, or has not recorded a
@@ -190,7 +204,15 @@ impl Registration {
                         .is_some()
                         .then(|| (Str::from(AUTHORIZER_FEATURE), 0, 0)),
                 )
-                .chain([(Str::from(LEASE_FEATURE), 0, lease_level)])
+                .chain(syncs_lone_commits(cx).then(|| (Str::from(COMMIT_SYNC_FEATURE), 0, 0)))
+                .chain([
+                    (Str::from(LEASE_FEATURE), 0, lease_level),
+                    (
+                        Str::from(MIN_ISR_FEATURE),
+                        0,
+                        cx.config.static_min_isr().unwrap_or(0),
+                    ),
+                ])
                 .collect(),
             is_ready: is_alone(cx),
         });

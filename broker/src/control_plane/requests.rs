@@ -72,7 +72,7 @@ pub(super) enum PendingState {
     Held(Box<Request>),
     /// A job reads the keys that its settings name (`key_check`).
     Keys(Box<Request>),
-    /// Its logs are being opened. After that its handler is called.
+    /// Its logs are being opened or synced. After that its handler is called.
     Logs(Box<Request>),
     /// The response leaves once the logs of new partitions are open.
     NewLogs(Response),

@@ -11,7 +11,7 @@
 //! change before the record is committed. If the append fails, the coordinator partition is dropped and loaded again
 //! from the log.
 
-mod admin_changes;
+mod announcements;
 mod encoding;
 mod epoch_ends;
 mod gather;
@@ -36,7 +36,7 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use admin_changes::AdminChanges;
+use announcements::BatchAnnouncements;
 use epoch_ends::EpochEndLookups;
 use group::{GroupProgress, GroupRequest};
 use group_writes::GroupWrites;
@@ -88,7 +88,7 @@ pub(crate) struct Coordinators {
     epoch_ends: EpochEndLookups,
     log_ends: LogEndLookups,
     held_states: HeldStateWrites,
-    admin_changes: AdminChanges,
+    announcements: BatchAnnouncements,
     group_writes: GroupWrites,
 }
 
@@ -106,7 +106,7 @@ impl Coordinators {
             epoch_ends: EpochEndLookups::default(),
             log_ends: LogEndLookups::default(),
             held_states: HeldStateWrites::default(),
-            admin_changes: AdminChanges::default(),
+            announcements: BatchAnnouncements::default(),
             group_writes: GroupWrites::default(),
         }
     }
@@ -162,7 +162,7 @@ impl Coordinators {
         request: GroupRequest,
     ) {
         self.group_writes.note(caller, &request);
-        self.admin_changes.note(cx, &self.groups, caller, &request);
+        self.announcements.note(cx, &self.groups, caller, &request);
         match request {
             GroupRequest::OffsetFetch(fetch) => {
                 self.epoch_ends
@@ -507,9 +507,9 @@ impl Coordinators {
             .topic_refused(cx.now, group, topic, reason);
     }
 
-    /// Sends the response to a deletion or reset that has waited for a sync. Without the sync, the client has to retry.
-    pub(crate) fn on_admin_change_synced(&mut self, cx: &mut Context, id: RequestId, is_synced: bool) {
-        if let Some(mut response) = self.admin_changes.take(id) {
+    /// Sends the response to an announcement that has waited for a sync. Without the sync, the client has to retry.
+    pub(crate) fn on_announcement_synced(&mut self, cx: &mut Context, id: RequestId, is_synced: bool) {
+        if let Some(mut response) = self.announcements.take(id) {
             if !is_synced {
                 response.refuse(ErrorCode::NOT_COORDINATOR);
             }
@@ -682,8 +682,7 @@ impl Coordinators {
             for output in outputs {
                 match output {
                     group::GroupOutput::Response(id, response) => {
-                        let states = self.states.host.as_any();
-                        if let Some(response) = self.admin_changes.admit(cx, replicas, states, id, response) {
+                        if let Some(response) = self.announcements.admit(cx, replicas, id, response) {
                             cx.notify(Notification::Response(id, Box::new(response.into())));
                         }
                     }

@@ -54,7 +54,7 @@ impl LogDirs {
     }
 
     /// The topics of which a crash has lost no record: those that the previous run synced before acknowledging, or all
-    /// after a kill.
+    /// after a kill. `None` unless the directories are those of that run.
     pub(crate) fn synced_run(&self, cx: &Context) -> Option<SyncedRun> {
         if let Some(broker_epoch) = self.lossless_epoch().filter(|_| self.has_crashed_alone(cx)) {
             return Some(SyncedRun {
@@ -65,8 +65,7 @@ impl LogDirs {
         let runs = self
             .opened_disks()
             .map(|disk| Some(&disk.previous_run.as_ref()?.run));
-        let run =
-            common_value(runs).filter(|run| run.synced.as_ref().is_none_or(|topics| !topics.is_empty()))?;
+        let run = common_value(runs)?;
         Some(SyncedRun {
             broker_epoch: run.broker_epoch,
             topics: run.synced.clone(),

@@ -28,6 +28,9 @@ const SHORT_INTERVAL_MS: u64 = 1_000;
 /// How often any other disk is checked.
 const INTERVAL_MS: u64 = 5_000;
 
+/// See [`LogDirs::room_for_replicas`].
+const GROWTH_MARGIN_BYTES_MAX: u64 = 10 << 30;
+
 /// How often the lack of file descriptors is logged.
 const LOG_INTERVAL_MS: u64 = 60_000;
 
@@ -43,6 +46,20 @@ impl Disk {
 }
 
 impl LogDirs {
+    /// The bytes that replicas may take which no user has asked for. Any working directory may get them, and each keeps a tenth of its
+    /// disk free, or `GROWTH_MARGIN_BYTES_MAX` if that is less.
+    pub(crate) fn room_for_replicas(&self) -> u64 {
+        let working = self.disks.iter().filter(|disk| disk.working_dir().is_some());
+        let room = working.map(|disk| match disk.space {
+            Some(space) if space.total == 0 => u64::MAX,
+            Some(space) => space
+                .usable
+                .saturating_sub((space.total / 10).min(GROWTH_MARGIN_BYTES_MAX)),
+            None => 0,
+        });
+        room.min().unwrap_or(0)
+    }
+
     /// Called when an operation in a log directory has run out of disk space or file descriptors.
     pub(crate) fn on_shortage(&mut self, cx: &mut Context, io_queue: IoQueueId, shortage: Shortage) {
         match shortage {

@@ -68,6 +68,13 @@ pub(super) fn request(request: ControllerRequest) -> Option<PeerRequest> {
             offline_log_dirs: asked.lost_directory_ids,
             cordoned_log_dirs: Some(asked.full_directory_ids).filter(|full| !full.is_empty()),
             replicas: asked.replicas.into_iter().map(super::reports::encode).collect(),
+            room_bytes: (asked.growth.as_ref())
+                .map_or(-1, |report| i64::try_from(report.room_bytes).unwrap_or(i64::MAX)),
+            growing_partitions: asked
+                .growth
+                .as_ref()
+                .map(super::reports::encode_sizes)
+                .unwrap_or_default(),
         }),
         ControllerRequest::AlterIsr {
             broker_id,

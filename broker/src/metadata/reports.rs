@@ -1,8 +1,8 @@
 //! Reports about replicas, as a broker's heartbeat carries them.
 
-use klamm_consensus::{LogSummary, REPORTED_EPOCHS_MAX, ReplicaReport, ReplicaState};
+use klamm_consensus::{GrowthReport, LogSummary, REPORTED_EPOCHS_MAX, ReplicaReport, ReplicaState};
 use klamm_protocol::ids::TopicId;
-use klamm_protocol::messages::broker_heartbeat::{ReportedEpoch, ReportedReplica};
+use klamm_protocol::messages::broker_heartbeat::{ReportedEpoch, ReportedReplica, ReportedSize};
 use klamm_storage::LogKey;
 
 const LOG: i8 = 0;
@@ -60,5 +60,30 @@ pub(crate) fn decode(replica: &ReportedReplica) -> Option<ReplicaReport> {
         },
         partition_epoch: replica.partition_epoch,
         state,
+    })
+}
+
+/// The sizes of a growth report, as a heartbeat carries them.
+pub(crate) fn encode_sizes(report: &GrowthReport) -> Vec<ReportedSize> {
+    let sizes = report.partitions.iter().map(|(key, bytes)| ReportedSize {
+        topic_id: key.topic_id.0,
+        partition: key.partition,
+        size_bytes: bytes.cast_signed(),
+    });
+    sizes.collect()
+}
+
+/// The growth report in a heartbeat, if it has one.
+pub(crate) fn decode_growth(room_bytes: i64, sizes: &[ReportedSize]) -> Option<GrowthReport> {
+    let partitions = sizes.iter().map(|size| {
+        let key = LogKey {
+            topic_id: TopicId(size.topic_id),
+            partition: size.partition,
+        };
+        (key, size.size_bytes.cast_unsigned())
+    });
+    Some(GrowthReport {
+        room_bytes: u64::try_from(room_bytes).ok()?,
+        partitions: partitions.collect(),
     })
 }

@@ -87,6 +87,7 @@ pub(super) fn heartbeat(request: BrokerHeartbeatRequest) -> ControllerRequest {
             .iter()
             .filter_map(crate::metadata::reports::decode)
             .collect(),
+        growth: crate::metadata::reports::decode_growth(request.room_bytes, &request.growing_partitions),
     })
 }
 

@@ -24,8 +24,7 @@ pub(crate) struct AppendResult {
 
 impl ReplicaShard {
     /// Appends a producer's batch. With `acks` 1 it is acknowledged once this replica has written it under a lease, with
-    /// -1 once every in-sync replica has. `must_verify`: a transaction may begin here only if its coordinator knows of it.
-    /// `confirms_to_source`: the batch has to be synced or on two nodes first.
+    /// -1 once it is committed. `must_verify`: a transaction may begin here only if its coordinator knows of it.
     pub(crate) fn append_produced(
         &mut self,
         cx: &mut Context,
@@ -33,7 +32,6 @@ impl ReplicaShard {
         produced: Result<ProducedRecords, BatchRejection>,
         acks: i16,
         must_verify: bool,
-        confirms_to_source: bool,
     ) -> Result<AppendResult, BatchRejection> {
         if let Err(UnavailableReason::Opening) = self.partitions.online(&key)
             && let Ok(ProducedRecords::Batch(ValidatedBatch { batch, .. }) | ProducedRecords::Unread(batch)) =
@@ -86,17 +84,11 @@ impl ReplicaShard {
         }
         partition.check_repetition(inspected.batch.header())?;
         partition.check_transaction_gap(inspected.batch.header(), cx.now.elapsed_ms)?;
-        partition.has_confirming_producer |= confirms_to_source;
-        let must_sync = partition.must_sync(cx, &inspected.batch)
-            || (confirms_to_source && partition.syncs_confirmed(cx));
         let (now_ms, jobs) = (cx.now.unix_ms, cx.io_queue(partition.io_queue));
         let queued = jobs.len();
         let placed = partition.append_produced(inspected, must_verify, now_ms, jobs)?;
         self.has_held_back |= jobs.len() == queued;
         self.health_counters.offset_reuse.on_appended(cx, partition);
-        if must_sync {
-            partition.log.acknowledge_after_sync();
-        }
         partition.on_appended(cx, key);
         let end = placed.last_offset + 1;
         let (reached, level) = match acks {

@@ -1,7 +1,8 @@
-//! Decides which records wait for a sync although their topic does not ask for one.
+//! Decides which replicated records wait for a sync although their topic does not ask for one.
 //!
-//! The kernel writes files back in any order. So a record has to be on the disk before anything that depends on it is
-//! written or confirmed (`docs/internals/decisions/power-cuts.md`). All other records are left to `background_syncs`.
+//! `commit_syncs` covers the power cut of one machine. When all replicas lose power, the kernels have written their files back in any order.
+//! So definitions are synced, and so is the state of a transaction whose records are (`docs/internals/decisions/power-cuts.md`). All other
+//! records are left to `background_syncs`.
 
 use bytes::{Buf, Bytes};
 use klamm_consensus::{ConfigResource, MetadataDelta, Topic};
@@ -9,7 +10,6 @@ use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
 use klamm_protocol::stored::transactions::TransactionLogValue;
 use klamm_protocol::{Decoder, Message};
 
-use crate::connection::Caller;
 use crate::context::Context;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::replica::partition::{Partition, is_replicated};
@@ -26,9 +26,6 @@ const DEFINITION_TOPICS: [&str; 5] = [
     "klamm-connect-configs",
     "_confluent-ksql-default__command_topic",
 ];
-
-/// The ids of the clients that give up the original of an acknowledged record: source connectors, and writers of dead letters.
-const CONFIRMING_PRODUCERS: [&str; 2] = ["klamm-connect", "klamm-broker"];
 
 /// `transaction_status` after an InitProducerId.
 const EMPTY_TRANSACTION: i8 = 0;
@@ -48,73 +45,42 @@ pub(crate) fn syncs_each_record(cx: &Context, topic: &Topic) -> bool {
     }
 }
 
-/// Whether a client gives up its original of a record once that is acknowledged, as a source connector does. Its
-/// records have to be synced or on two nodes before that.
-pub(crate) fn confirms_to_source(caller: &Caller) -> bool {
-    caller
-        .client_id
-        .as_deref()
-        .is_some_and(|id| CONFIRMING_PRODUCERS.contains(&id))
-}
-
 impl Partition {
-    /// Whether this replica has to sync a batch before it counts as written. Leaders and followers decide alike.
+    /// Whether this replica has to sync a coordinator's batch before it counts as written. Leaders and followers decide alike.
     pub(super) fn must_sync(&self, cx: &mut Context, batch: &Batch) -> bool {
-        let is_transactional = batch.header().is_transactional();
         match &*self.topic {
-            _ if !cx.config.syncs.is_enabled => false,
-            TRANSACTION_STATE => transaction_states(batch).any(|state| self.must_sync_state(cx, &state)),
+            _ if !cx.config.syncs.is_enabled || !self.is_replicated() => false,
+            TRANSACTION_STATE => transaction_states(batch).any(|state| must_sync_state(cx, &state)),
             // Offsets do not name the other partitions of their transaction.
-            CONSUMER_OFFSETS => {
-                is_transactional && (self.syncs_transactions(cx) || any_topic_syncs_transactions(cx))
-            }
-            _ => is_transactional && self.syncs_transactions(cx),
+            CONSUMER_OFFSETS => batch.header().is_transactional() && any_topic_syncs_transactions(cx),
+            _ => false,
         }
     }
 
-    /// Whether transactional batches and markers wait for a sync, because no other replica has them.
-    fn syncs_transactions(&self, cx: &Context) -> bool {
-        cx.config.syncs.is_enabled && !self.is_replicated()
-    }
-
-    /// Whether records wait for a sync if their producer [confirms them](confirms_to_source). They do unless the
-    /// minimum ISR puts them on two nodes. The current ISR proves nothing, as it may shrink before they are committed.
-    pub(super) fn syncs_confirmed(&self, cx: &Context) -> bool {
-        cx.config.syncs.is_enabled && self.in_sync_replicas_min() < 2
-    }
-
-    /// Whether markers wait for a sync. A coordinator forgets a completed transaction, so one whose only marker is lost
-    /// would be aborted. They wait if the transaction's records do. With a minimum ISR of 1, they also wait if a source
-    /// connector has written here, or if only the leader is in sync.
-    pub(super) fn syncs_markers(&self, cx: &Context) -> bool {
-        self.syncs_transactions(cx)
-            || (self.syncs_confirmed(cx) && (self.has_confirming_producer || self.in_sync_replicas < 2))
-    }
-
-    /// Whether a reader waits for a sync.
+    /// Whether a commit or a reader waits for a sync.
     pub(super) fn is_sync_awaited(&self) -> bool {
         self.log.recovery_point() < self.sync_awaited_end.min(self.log.written_end())
     }
+}
 
-    /// Whether a record of `__transaction_state` waits for a sync. It does if this log has no other replica, or if one
-    /// of its partitions syncs transactional records: those must not outlive the state that names them. A completion
-    /// names no partitions, and needs no sync: without it, the coordinator sends the markers again.
-    fn must_sync_state(&self, cx: &mut Context, state: &TransactionLogValue) -> bool {
-        if state.transaction_status == EMPTY_TRANSACTION {
-            // The new epoch fences the previous producer.
-            return self.syncs_transactions(cx) || any_topic_syncs_transactions(cx);
-        }
-        state.transaction_partitions.iter().flatten().any(|named| {
-            let Some(topic) = cx.image.topic_by_name(&named.topic) else {
-                return false;
-            };
-            let mut partitions = named
-                .partition_ids
-                .iter()
-                .filter_map(|index| cx.partition_state(topic.id, *index));
-            !self.is_replicated() || syncs_each_record(cx, topic) || !partitions.all(is_replicated)
-        })
+/// Whether a record of `__transaction_state` waits for a sync. It does if one of its partitions syncs its records: those must not
+/// outlive the state that names them. A completion names no partitions, and needs no sync: without it, the coordinator sends the
+/// markers again.
+fn must_sync_state(cx: &mut Context, state: &TransactionLogValue) -> bool {
+    if state.transaction_status == EMPTY_TRANSACTION {
+        // The new epoch fences the previous producer.
+        return any_topic_syncs_transactions(cx);
     }
+    state.transaction_partitions.iter().flatten().any(|named| {
+        let Some(topic) = cx.image.topic_by_name(&named.topic) else {
+            return false;
+        };
+        let mut partitions = named
+            .partition_ids
+            .iter()
+            .filter_map(|index| cx.partition_state(topic.id, *index));
+        syncs_each_record(cx, topic) || !partitions.all(is_replicated)
+    })
 }
 
 /// The values in a batch of `__transaction_state`. The coordinator reports unreadable ones when it loads them.

@@ -422,7 +422,7 @@ impl ReplicaShard {
                         let (has_readers, jobs) = (cx.config.cluster.reads_near, cx.io_queue(io_queue));
                         let followed =
                             partition.append_followed(batches, ends, has_readers, now.unix_ms, jobs);
-                        if must_sync {
+                        if must_sync || partition.takes_over_alone(cx, data.high_watermark) {
                             partition.log.acknowledge_after_sync();
                         }
                         if has_skipped {

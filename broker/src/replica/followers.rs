@@ -7,6 +7,7 @@ use klamm_protocol::ids::BrokerId;
 use klamm_storage::bug::PlantedBug;
 
 use crate::context::Context;
+use crate::replica::commit_syncs::syncs_lone_commits;
 
 /// A follower whose disk is full leaves the ISR after this time, if it lacks records: it will not get them soon.
 const FULL_LAG_MS: u64 = 1_000;
@@ -67,6 +68,8 @@ pub(crate) struct ClusterView<'a> {
     pub lag_ms: u64,
     /// See [`Context::holds_watermarks`].
     pub is_held: bool,
+    /// See [`syncs_lone_commits`].
+    pub syncs_lone_commits: bool,
     /// The epoch of a broker if it is active: neither fenced nor shutting down.
     pub epoch_of: &'a dyn Fn(BrokerId) -> Option<i64>,
     /// Whether a broker has space for records in a log directory.
@@ -105,6 +108,7 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
         now_ms: cx.now.elapsed_ms,
         lag_ms: cx.config.cluster.replica_lag_ms,
         is_held: cx.holds_watermarks,
+        syncs_lone_commits: syncs_lone_commits(cx),
         epoch_of: &epoch_of,
         has_space: &has_space,
     })
@@ -470,6 +474,7 @@ mod tests {
         ClusterView {
             now_ms,
             is_held: false,
+            syncs_lone_commits: true,
             lag_ms: LAG_MS,
             epoch_of: &|id| Some(if id == BrokerId(2) { 7 } else { 8 }),
             has_space: &|_, _| true,

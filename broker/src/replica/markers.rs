@@ -73,9 +73,6 @@ impl ReplicaShard {
         partition.check_marker(marker)?;
         let placed = partition.append_marker(marker, now_ms, cx.io_queue(partition.io_queue))?;
         let end = placed.last_offset + 1;
-        if partition.syncs_markers(cx) {
-            partition.log.acknowledge_after_sync();
-        }
         partition.on_appended(cx, key);
         let is_committed = end <= partition.high_watermark() || PlantedBug::EarlyMarker.is_on();
         Ok((!is_committed).then_some(WaitTarget::Committed(end)))

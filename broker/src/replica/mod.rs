@@ -25,11 +25,13 @@ mod append;
 mod background_syncs;
 mod backup_cut;
 mod closing;
+pub(crate) mod commit_syncs;
 mod compaction_delay;
 pub(crate) mod durability;
 mod faults;
 mod fetching;
 mod followers;
+mod growth;
 mod health;
 mod hosted;
 mod idle_followers;
@@ -45,11 +47,11 @@ mod moves;
 mod offset_reuse;
 mod open_queue;
 mod opening;
+mod paced_syncs;
 mod partition;
 mod partitions;
 mod producer_eviction;
 mod progress;
-mod reader_syncs;
 mod recent_changes;
 mod refill;
 mod repair;
@@ -197,7 +199,7 @@ pub(crate) struct Replicas {
     watchdog: watchdog::Watchdog,
     maintenance: MaintenanceSchedule,
     background_syncs: background_syncs::BackgroundSyncs,
-    reader_syncs: reader_syncs::ReaderSyncs,
+    paced_syncs: paced_syncs::PacedSyncs,
     tiers: TierManager,
     closing: ShutdownPhase,
     /// Whether the logs on the disks have been matched to their partitions. In a cluster, that waits for the broker's
@@ -251,7 +253,7 @@ impl Replicas {
             watchdog: Default::default(),
             maintenance: MaintenanceSchedule::new(),
             background_syncs: Default::default(),
-            reader_syncs: Default::default(),
+            paced_syncs: Default::default(),
             tiers,
             closing: ShutdownPhase::No,
             has_begun: false,
@@ -421,7 +423,7 @@ impl Replicas {
             self.waiting.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
             self.background_syncs.next_deadline_ms(),
-            self.reader_syncs.next_deadline_ms(),
+            self.paced_syncs.next_deadline_ms(),
             self.tiers.next_deadline_ms(),
             self.moves.next_deadline_ms(),
             self.scrubber.next_deadline_ms(),

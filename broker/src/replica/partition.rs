@@ -3,8 +3,8 @@
 //! Invariant: log start offset <= last stable offset <= high watermark <= log end offset.
 //!
 //! A replica has a record once it is written to the page cache, or synced if the topic asks for that
-//! ([`Log::acknowledged_end`]). The record is committed once all in-sync replicas have it; the high watermark is the
-//! end of these records. The leader computes it from the fetches of its followers, and sends it in its responses.
+//! ([`Log::acknowledged_end`]). The record is committed once all in-sync replicas have it, and it is synced if there is
+//! only one (`commit_syncs`). The high watermark is the end of these records. The leader computes it from the fetches of its followers, and sends it in its responses.
 //!
 //! Records come from producers (`producing`), from the leader (`following`), or from another cluster (`mirroring`).
 
@@ -58,12 +58,13 @@ pub(crate) struct Partition {
     pub leader_epoch: i32,
     /// The number of replicas, and of in-sync ones, this broker included.
     pub replicas: usize,
-    /// The number of replicas that a reassignment is adding.
+    /// The numbers of replicas that a reassignment is adding and removing.
     adding: usize,
+    removing: usize,
     pub in_sync_replicas: usize,
     /// Whether a setting of the topic or the brokers has a value for `min.insync.replicas`.
     pub is_min_isr_set: bool,
-    /// [`klamm_consensus::PartitionState::safe_min_isr`], which bounds the default.
+    /// [`klamm_consensus::PartitionState::safe_min_isr`], which holds without such a setting.
     safe_min_isr: usize,
     /// Grows with every change of the replicas. AlterPartition requests carry it.
     pub partition_epoch: i32,
@@ -95,10 +96,10 @@ pub(crate) struct Partition {
     /// When the next sync is scheduled (`flush.ms`).
     pub flush_ms: Option<u64>,
     pub background_sync: sync_state::BackgroundSyncState,
-    /// Readers wait for a sync of the records below this offset.
+    /// A commit or a reader waits for a sync of the records below this offset.
     pub sync_awaited_end: i64,
-    /// Whether it has had records of a producer that confirms them to a source.
-    pub has_confirming_producer: bool,
+    /// Whether the sync for its next commit is queued in `paced_syncs`.
+    pub has_paced_sync: bool,
     /// Transactions that were open when the log was opened. With several replicas, another one may have their
     /// markers.
     pub left_open: Vec<ProducerState>,
@@ -224,6 +225,7 @@ impl Partition {
             leader_epoch: -1,
             replicas: 0,
             adding: 0,
+            removing: 0,
             in_sync_replicas: 0,
             is_min_isr_set: true,
             safe_min_isr: 1,
@@ -258,7 +260,7 @@ impl Partition {
             flush_ms: None,
             background_sync: Default::default(),
             sync_awaited_end: 0,
-            has_confirming_producer: false,
+            has_paced_sync: false,
             left_open,
             beginning: BTreeMap::new(),
             // The size of these records does not matter: any number above 0 wakes readers.
@@ -276,11 +278,16 @@ impl Partition {
     /// rule.
     pub(crate) fn in_sync_replicas_min(&self) -> usize {
         let settled = self.replicas.saturating_sub(self.adding).max(1);
-        let requested = settled.min(self.config.min_insync_replicas as usize);
-        match self.is_min_isr_set {
-            true => requested,
-            false => requested.min(self.safe_min_isr),
+        if self.is_min_isr_set {
+            settled.min(self.config.min_insync_replicas as usize)
+        } else {
+            settled.min(self.safe_min_isr)
         }
+    }
+
+    /// The number of replicas once a reassignment has ended.
+    pub(super) fn target_replicas(&self) -> usize {
+        self.replicas.saturating_sub(self.removing)
     }
 
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
@@ -307,6 +314,7 @@ impl Partition {
         self.partition_epoch = state.partition_epoch;
         self.replicas = state.replicas.len();
         self.adding = state.adding().len();
+        self.removing = state.removing().len();
         self.in_sync_replicas = state.isr.len();
         self.safe_min_isr = state.safe_min_isr();
         self.log.set_replicated(is_replicated(state));
@@ -537,6 +545,10 @@ impl Partition {
                 self.high_watermark
             }
             Role::Leader if view.is_held => self.high_watermark,
+            Role::Leader if view.syncs_lone_commits && self.commits_alone() => {
+                let synced = written.min(self.log.recovery_point());
+                self.followers.min_end_offset(synced, view)
+            }
             Role::Leader => self.followers.min_end_offset(written, view),
         };
         // Records in the tier were committed, even if a new leader's high watermark is still below them.

@@ -115,6 +115,7 @@ impl ReplicaShard {
         if partition.log.is_closed() || partition.log.is_offline() {
             cx.emit(ReplicaEvent::Closed(key));
         }
+        let needs_commit_sync = partition.needs_commit_sync(cx);
         let synced_end = partition.log.recovery_point();
         if synced_end > durable {
             partition.background_sync.on_synced(synced_end, cx.now.elapsed_ms);
@@ -139,6 +140,9 @@ impl ReplicaShard {
             self.woken.extend(uncommitted.map(RequestWakeup::Written));
             self.on_advanced(cx, key, advanced);
         }
+        if needs_commit_sync {
+            self.schedule_commit_sync(cx, key);
+        }
         changed.lost_from
     }
 
@@ -150,8 +154,12 @@ impl ReplicaShard {
         if partition.is_deletion_awaited {
             cx.emit(ReplicaEvent::Advanced(key));
         }
+        let needs_commit_sync = partition.needs_commit_sync(cx);
         if let Some(advanced) = with_view(cx, |view| partition.advance(view)) {
             self.on_advanced(cx, key, advanced);
+        }
+        if needs_commit_sync {
+            self.schedule_commit_sync(cx, key);
         }
     }
 

@@ -27,8 +27,8 @@ impl Replicas {
             }
             ReplicaEvent::Unsynced(io_queue, key) => self.background_syncs.push(io_queue, key, now_ms),
             ReplicaEvent::SyncAwaited(io_queue, key) => {
-                self.reader_syncs.push(io_queue, key);
-                self.begin_reader_syncs(cx);
+                self.paced_syncs.push(io_queue, key);
+                self.begin_paced_syncs(cx);
             }
             ReplicaEvent::CheckpointDue => self.maintenance.synced(now_ms, self.partitions.len()),
             ReplicaEvent::TooManyProducers => self.evict_producers(cx),

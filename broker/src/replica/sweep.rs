@@ -30,7 +30,7 @@ impl Replicas {
             }
         }
         self.begin_background_syncs(cx);
-        self.begin_reader_syncs(cx);
+        self.begin_paced_syncs(cx);
         if self.dirs.next_check_ms() <= now_ms {
             self.host_returned(cx);
             let awaits_records = |io_queue: IoQueueId| {

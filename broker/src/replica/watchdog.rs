@@ -224,7 +224,7 @@ impl Replicas {
     }
 }
 
-/// Whether records wait for a sync before they are acknowledged or read.
+/// Whether records wait for a sync before they are acknowledged, committed or read.
 fn awaits_sync(partition: &Partition) -> bool {
     partition.log.acknowledged_end() < partition.log.written_end() || partition.is_sync_awaited()
 }

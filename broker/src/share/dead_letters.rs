@@ -263,16 +263,10 @@ impl SharePartitionManager {
                 _ => self.on_dead_letters_written(cx, number, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };
         }
-        // The group gives the records up once their dead letters are acknowledged.
-        let confirms_to_source = true;
-        match replicas.shard_of_mut(&to).append_produced(
-            cx,
-            to,
-            Ok(ProducedRecords::Batch(batch)),
-            -1,
-            false,
-            confirms_to_source,
-        ) {
+        match replicas
+            .shard_of_mut(&to)
+            .append_produced(cx, to, Ok(ProducedRecords::Batch(batch)), -1, false)
+        {
             Ok(appended) => match appended.waits_for {
                 Some(level) => {
                     let wait_limit = WaitLimit {

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod broker_lists;
+mod commit_syncs;
 mod controller;
 mod disk;
 mod faults;

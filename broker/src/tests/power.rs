@@ -1,16 +1,13 @@
-//! What is synced without a topic asking for it, and what is left after a power cut.
+//! What is synced of replicated records, and what is left after a power cut of all replicas. `commit_syncs` has the single replica.
 
 use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::messages::heartbeat::HeartbeatRequest;
 use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use klamm_protocol::messages::offset_delete::{
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
 use klamm_protocol::messages::produce::ProduceRequest;
 use klamm_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::record::{BatchBuilder, Compression};
 use klamm_protocol::{ErrorCode, Message};
+use klamm_storage::bug::PlantedBug;
 use klamm_storage::{Log, LogKey, io_queue};
 
 use super::fetch::fetch_of;
@@ -22,8 +19,14 @@ use crate::control_plane::metrics::MetricsSnapshot;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 
 impl Harness {
+    /// A node that commits records without a sync, as a leader with in-sync followers does. Its power cut stands for one of all replicas.
+    pub(super) fn as_if_replicated(settings: &[(&str, &str)]) -> Harness {
+        PlantedBug::plant(Some(PlantedBug::UnsyncedCommit));
+        Harness::new(settings)
+    }
+
     /// The same machine after a power cut. The seed decides which unsynced data is left.
-    fn power_cut(self, seed: u64) -> Harness {
+    pub(super) fn power_cut(self, seed: u64) -> Harness {
         Harness::open(self.disk.power_cut(seed), self.settings, None)
     }
 
@@ -56,7 +59,7 @@ impl Harness {
         self.whole_snapshot().unsynced_age_ms
     }
 
-    fn whole_snapshot(&self) -> MetricsSnapshot {
+    pub(super) fn whole_snapshot(&self) -> MetricsSnapshot {
         let mut snapshot = MetricsSnapshot::default();
         while self.state_machines.node.collect_metrics(&mut snapshot) {}
         snapshot
@@ -80,7 +83,7 @@ fn append(harness: &mut Harness, topic: &'static str, partition: i32) -> i64 {
 
 #[test]
 fn a_record_is_synced_after_a_second_and_an_idle_broker_syncs_nothing() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("t", 1, &[]);
     for offset in 0..2 {
         append(&mut harness, "t", 0);
@@ -100,7 +103,7 @@ fn a_record_is_synced_after_a_second_and_an_idle_broker_syncs_nothing() {
 
 #[test]
 fn many_busy_partitions_are_synced_oldest_first_at_a_bounded_rate() {
-    let mut harness = Harness::new(&[("log.dirs", "/a"), ("klamm.sync.rate", "10")]);
+    let mut harness = Harness::as_if_replicated(&[("log.dirs", "/a"), ("klamm.sync.rate", "10")]);
     harness.create_topic("t", 30, &[]);
     for partition in (0..30).rev() {
         append(&mut harness, "t", partition);
@@ -121,7 +124,7 @@ fn many_busy_partitions_are_synced_oldest_first_at_a_bounded_rate() {
 
 /// The milliseconds out of 8,000 in which a disk has work, if 700 logs are unsynced and their syncs take 100 ms.
 fn busy_ms_of_a_slow_disk(settings: &[(&str, &str)]) -> u64 {
-    let mut harness = Harness::new(&[&[("log.dirs", "/a")], settings].concat());
+    let mut harness = Harness::as_if_replicated(&[&[("log.dirs", "/a")], settings].concat());
     harness.create_topic("t", 700, &[]);
     for partition in 0..700 {
         append(&mut harness, "t", partition);
@@ -153,7 +156,7 @@ fn background_syncs_take_a_quarter_of_a_slow_disk_unless_their_rate_is_set() {
 
 #[test]
 fn records_that_fall_due_during_a_slow_sync_count_as_unsynced_until_the_next_one_ends() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, "t", 0);
     harness.stall_io_queues();
@@ -176,29 +179,27 @@ fn records_that_fall_due_during_a_slow_sync_count_as_unsynced_until_the_next_one
 }
 
 #[test]
-fn definitions_and_records_of_sources_are_synced_before_their_acknowledgement_unless_syncs_are_off() {
+fn definitions_are_synced_before_their_acknowledgement_unless_syncs_are_off() {
     for (is_enabled, synced_end) in [("true", 1), ("false", 0)] {
-        let mut harness = Harness::new(&[("klamm.sync.enable", is_enabled)]);
-        for (topic, client_id) in [
-            ("_schemas", "any"),
-            ("connect-configs", "any"),
-            ("connect-cluster-configs", "any"),
-            ("klamm-connect-configs", "any"),
-            ("_confluent-ksql-default__command_topic", "any"),
-            ("t", "klamm-connect"),
+        let mut harness = Harness::as_if_replicated(&[("klamm.sync.enable", is_enabled)]);
+        for topic in [
+            "_schemas",
+            "connect-configs",
+            "connect-cluster-configs",
+            "klamm-connect-configs",
+            "_confluent-ksql-default__command_topic",
         ] {
             harness.create_topic(topic, 1, &[]);
-            let request = harness.send_as(CLIENT, client_id, 9, &one_record(topic, 0));
-            assert!(harness.take_response(request).is_some());
+            append(&mut harness, topic, 0);
             assert_eq!(harness.log_of(topic, 0).recovery_point(), synced_end, "{topic}");
         }
         harness.pass_ms(5_000);
-        assert_eq!(harness.log_of("t", 0).recovery_point(), synced_end);
+        assert_eq!(harness.log_of("_schemas", 0).recovery_point(), synced_end);
     }
 }
 
 /// Whether the only partition of `__consumer_offsets` is synced at the moment of the request's response.
-fn is_synced_at_response<M: Message>(
+pub(super) fn is_synced_at_response<M: Message>(
     harness: &mut Harness,
     client_id: &'static str,
     version: i16,
@@ -216,53 +217,8 @@ fn is_synced_at_response<M: Message>(
 }
 
 #[test]
-fn deletions_and_known_resets_of_offsets_are_synced_before_their_response_but_no_other_commit() {
-    let delete_offset = OffsetDeleteRequest {
-        group_id: "g".into(),
-        topics: vec![OffsetDeleteRequestTopic {
-            name: "t".into(),
-            partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
-        }],
-    };
-    let delete_group = DeleteGroupsRequest {
-        groups_names: vec!["g".into()],
-    };
-    for (setting, is_enabled) in [("true", true), ("false", false)] {
-        let mut harness = Harness::new(&[
-            ("offsets.topic.num.partitions", "1"),
-            ("klamm.sync.enable", setting),
-        ]);
-        harness.create_topic("t", 1, &[]);
-        find_coordinator(&mut harness);
-        for (client_id, offset) in [
-            ("klamm-connect", 1),
-            ("klamm-console", 2),
-            ("klamm", 1),
-            ("adminclient-1", 2),
-        ] {
-            assert_eq!(
-                is_synced_at_response(&mut harness, client_id, 7, &commit(offset)),
-                is_enabled
-            );
-            assert_eq!(fetch_committed(&mut harness), Ok(offset));
-        }
-        assert_eq!(
-            is_synced_at_response(&mut harness, "any", 0, &delete_offset),
-            is_enabled
-        );
-        assert_eq!(fetch_committed(&mut harness), Ok(-1));
-        assert!(!is_synced_at_response(&mut harness, "any", 7, &commit(3)));
-        assert_eq!(
-            is_synced_at_response(&mut harness, "any", 2, &delete_group),
-            is_enabled
-        );
-        assert_eq!(fetch_committed(&mut harness), Ok(-1));
-    }
-}
-
-#[test]
 fn of_a_members_commits_only_a_sinks_announcement_is_synced_before_its_response() {
-    let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
+    let mut harness = Harness::as_if_replicated(&[("offsets.topic.num.partitions", "1")]);
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
     let joining = ConsumerGroupHeartbeatRequest {
@@ -293,7 +249,7 @@ fn of_a_members_commits_only_a_sinks_announcement_is_synced_before_its_response(
 
 #[test]
 fn a_sink_gets_a_record_only_once_it_is_synced() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("t", 3, &[]);
     for partition in 0..3 {
         append(&mut harness, "t", partition);
@@ -315,7 +271,7 @@ fn a_sink_gets_a_record_only_once_it_is_synced() {
 fn a_group_gets_the_records_that_take_lost_offsets_also_after_another_restart() {
     let mut lost = 0;
     for seed in 0..6 {
-        let mut harness = Harness::new(&[
+        let mut harness = Harness::as_if_replicated(&[
             ("offsets.topic.num.partitions", "1"),
             ("log.flush.interval.messages", "1"),
         ]);
@@ -381,7 +337,7 @@ fn only_a_power_cut_ends_memberships_and_only_those_that_commit_without_leader_e
         (true, None, ErrorCode::NONE),
         (false, Some(-1), ErrorCode::NONE),
     ] {
-        let mut harness = Harness::new(&[
+        let mut harness = Harness::as_if_replicated(&[
             ("offsets.topic.num.partitions", "1"),
             ("group.initial.rebalance.delay.ms", "0"),
         ]);
@@ -422,7 +378,7 @@ fn only_a_power_cut_ends_memberships_and_only_those_that_commit_without_leader_e
 fn an_offset_with_its_own_retention_time_is_lowered_and_still_expires() {
     let mut lost = 0;
     for seed in 0..6 {
-        let mut harness = Harness::new(&[
+        let mut harness = Harness::as_if_replicated(&[
             ("offsets.topic.num.partitions", "1"),
             ("offsets.retention.check.interval.ms", "1000"),
             ("log.flush.interval.messages", "1"),
@@ -448,7 +404,7 @@ fn an_offset_with_its_own_retention_time_is_lowered_and_still_expires() {
 fn a_late_commit_of_lost_records_is_lowered_but_no_offset_that_is_set_ahead() {
     let mut lost = 0;
     for seed in 0..6 {
-        let mut harness = Harness::new(&[
+        let mut harness = Harness::as_if_replicated(&[
             ("offsets.topic.num.partitions", "1"),
             ("log.flush.interval.messages", "1"),
         ]);
@@ -475,7 +431,7 @@ fn a_late_commit_of_lost_records_is_lowered_but_no_offset_that_is_set_ahead() {
 
 #[test]
 fn a_kill_lowers_no_offset_and_excuses_no_gap() {
-    let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
+    let mut harness = Harness::as_if_replicated(&[("offsets.topic.num.partitions", "1")]);
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
     assert_eq!(send_sequence(&mut harness, 1, 0, false), ErrorCode::NONE);
@@ -512,7 +468,7 @@ fn send_sequence(
 
 #[test]
 fn after_a_power_cut_a_producer_may_skip_sequences_once_but_not_in_a_transaction() {
-    let mut harness = Harness::new(&[("transaction.partition.verification.enable", "false")]);
+    let mut harness = Harness::as_if_replicated(&[("transaction.partition.verification.enable", "false")]);
     harness.create_topic("t", 1, &[]);
     for producer_id in 1..=3 {
         assert_eq!(
@@ -539,7 +495,7 @@ fn after_a_power_cut_a_producer_may_skip_sequences_once_but_not_in_a_transaction
 
 #[test]
 fn after_a_power_cut_the_topics_with_new_records_are_reported_unless_they_sync() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("synced", 1, &[("flush.messages", "1")]);
     harness.create_topic("idle", 1, &[]);
     harness.create_topic("t", 1, &[]);
@@ -557,7 +513,7 @@ fn after_a_power_cut_the_topics_with_new_records_are_reported_unless_they_sync()
 
 #[test]
 fn a_sink_of_many_partitions_causes_syncs_at_a_bounded_rate() {
-    let mut harness = Harness::new(&[("log.dirs", "/a"), ("klamm.sync.rate", "5")]);
+    let mut harness = Harness::as_if_replicated(&[("log.dirs", "/a"), ("klamm.sync.rate", "5")]);
     harness.create_topic("t", 30, &[]);
     let partitions = Vec::from_iter(0..30);
     for partition in &partitions {
@@ -579,7 +535,7 @@ fn a_sink_of_many_partitions_causes_syncs_at_a_bounded_rate() {
 
 #[test]
 fn a_hung_sync_stalls_its_directory_once_a_sink_waits_for_it() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, "t", 0);
     harness.stall_io_queues();

@@ -123,6 +123,13 @@ impl WaitForAll {
         })
     }
 
+    /// Whether anything waits for the high watermark of `key`.
+    pub(crate) fn waits_for_commit(&self, key: LogKey) -> bool {
+        let first = ((key, WaitTarget::Committed(i64::MIN)), WaitId::MIN);
+        let last = ((key, WaitTarget::Committed(i64::MAX)), WaitId::MAX);
+        self.by_level.range(first..=last).next().is_some()
+    }
+
     /// Whether anything waits for `key`.
     pub(crate) fn waits_for(&self, key: LogKey) -> bool {
         let (from, to) = WaitTarget::ALL;

@@ -255,6 +255,12 @@ impl<T> WaitForBytes<T> {
         ready
     }
 
+    /// Whether a consumer waits for records of `key`.
+    pub(crate) fn has_reader(&self, key: LogKey) -> bool {
+        let mut waits = self.of_key(key).into_iter();
+        waits.any(|id| !matches!(self.entries[&id].reader, Reader::Follower))
+    }
+
     /// `key` was deleted or failed. Returns all entries that wait for it, as their readers have to know.
     pub(crate) fn wake(&mut self, key: LogKey) -> Vec<T> {
         self.of_key(key)

@@ -262,6 +262,9 @@ impl DecisionBuilder<'_> {
         // It gets no lease while more of its partitions are about to move.
         response.is_caught_up &= !self.sessions.backlog.leaving().any(|other| other == id);
         self.take_reports(id, request.replicas);
+        self.sessions
+            .growth_reports
+            .extend(request.growth.map(|report| (id, report)));
         ControllerResponse::Heartbeat(response)
     }
 

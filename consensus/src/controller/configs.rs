@@ -8,7 +8,7 @@ use klamm_storage::LogKey;
 use super::cordon::CORDONED;
 use super::rewind::StandbyChange;
 use super::topics::check_topic_name;
-use super::{DecisionBuilder, MAX_CONFIG_VALUE_BYTES, MIN_ISR, SAFE_DEFAULTS, invalid_request};
+use super::{DecisionBuilder, MAX_CONFIG_VALUE_BYTES, MIN_ISR, invalid_request};
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs};
 use crate::record::{ConfigRecord, ConfigsChanged};
@@ -165,12 +165,7 @@ impl DecisionBuilder<'_> {
             self.check_cordon(*id, &after)?;
         }
         let sets_min_isr = changed.contains(&MIN_ISR) || steps.iter().any(|(name, _, _)| ***name == *MIN_ISR);
-        let changed_default = changed.contains(&SAFE_DEFAULTS);
         let is_of_one = matches!(resource, ConfigResource::Broker(Some(_)));
-        if is_of_one && after.contains_key(SAFE_DEFAULTS) {
-            let message = format!("{SAFE_DEFAULTS} can only be set for all brokers.");
-            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
-        }
         if is_of_one && after.contains_key(MIN_ISR) {
             // The high watermark must not depend on which broker leads (KIP-966).
             let message = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
@@ -184,8 +179,7 @@ impl DecisionBuilder<'_> {
             }
         };
         // The setting changes in one step with the last eligible replicas, so that none outlives the old value.
-        let clears_eligible = sets_min_isr || changed_default;
-        if clears_eligible && self.clear_excess_eligible(resource) {
+        if sets_min_isr && self.clear_excess_eligible(resource) {
             self.is_unfinished = true;
             return Ok(());
         }
@@ -198,7 +192,7 @@ impl DecisionBuilder<'_> {
             self.record_partitions(&rewound);
             self.switch_producer_id_region(&after);
         }
-        if clears_eligible {
+        if sets_min_isr {
             self.clear_eligible(&self.with_eligible(resource, usize::MAX));
         }
         Ok(())

@@ -9,13 +9,14 @@ use klamm_storage::LogKey;
 use super::DecisionBuilder;
 use super::backlog::Departure;
 use super::sweeps::SweepScope;
-use crate::reports::SyncedRun;
+use crate::reports::{COMMIT_SYNC_FEATURE, SyncedRun};
 
 /// What a broker may have lost of the records that it acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PossibleLoss<'a> {
     Nothing,
-    /// The ends of its logs, except in the topics that its previous run synced before it acknowledged.
+    /// The ends of its logs, except in the topics that its previous run synced before it acknowledged, and the partitions
+    /// without another replica if it synced its commits.
     Unsynced(Option<&'a SyncedRun>),
 }
 
@@ -125,6 +126,9 @@ impl DecisionBuilder<'_> {
         if !has_crashed && (run.is_ready || load.in_sync + load.leaders == 0) {
             return true;
         }
+        let previous_registration = self.image.broker(id);
+        let has_synced_commits =
+            previous_registration.is_some_and(|broker| broker.features.contains_key(COMMIT_SYNC_FEATURE));
         let scope = SweepScope {
             brokers: Some(std::slice::from_ref(&id)),
             assumed: Some((id, run.is_ready)),
@@ -138,8 +142,8 @@ impl DecisionBuilder<'_> {
                     || (has_crashed && partition.elr().contains(&id))
             },
             |mut change| {
-                let is_synced =
-                    matches!(run.lost, PossibleLoss::Unsynced(Some(synced)) if synced.has(change.topic_id));
+                let is_synced = matches!(run.lost, PossibleLoss::Unsynced(Some(synced))
+                    if synced.has(change.topic_id) || (has_synced_commits && change.replicas.len() == 1));
                 change.distrusted = (has_crashed && !is_synced).then_some(id);
                 change.without(id)
             },

@@ -15,6 +15,7 @@ mod cordon;
 mod departures;
 mod election;
 mod features;
+mod growth;
 mod partition;
 mod parts;
 mod placement;
@@ -38,12 +39,14 @@ pub use collision::hide_colliding_topic;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::bug::PlantedBug;
-use partition::{LeaderCandidates, MinIsr, PartitionChange};
+use partition::{LeaderCandidates, PartitionChange};
 pub(crate) use parts::RequestParts;
+use sessions::Responsiveness;
 pub(crate) use sessions::{BrokerSessions, FenceCause};
 
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};
+use crate::min_isr::MinIsr;
 use crate::random::Random;
 use crate::record::{ChangedPartitionRecord, ChangedTopicRecord, MetadataRecord, PartitionsChanged};
 use crate::replay::replay_reusing;
@@ -59,10 +62,8 @@ pub(crate) const PRODUCER_ID_BLOCK: i32 = 1_000;
 pub const MIRROR_SOURCE: &str = "klamm.mirror.source";
 /// The cluster-wide setting with the ids of the drained brokers.
 pub const DRAINED_BROKERS: &str = "klamm.drained.brokers";
-/// The cluster-wide setting that gives topics three replicas and `min.insync.replicas=2`, unless a setting says otherwise.
-pub const SAFE_DEFAULTS: &str = "klamm.cluster.safe.defaults";
-/// The replicas of a topic under [`SAFE_DEFAULTS`].
-pub(crate) const SAFE_REPLICAS: usize = 3;
+/// The replicas of a topic without a chosen factor, if the cluster has as many brokers.
+pub const SAFE_REPLICAS: usize = 3;
 /// Producer ids in a region. Every cluster begins in the first one.
 pub const PRODUCER_ID_REGION: i64 = 1 << 40;
 /// How many regions there are.
@@ -310,7 +311,7 @@ impl Controller {
 pub(crate) enum ControllerTask {
     /// Take a step of the work in the backlog.
     ContinueBacklog,
-    /// Give internal topics their missing replicas.
+    /// Give internal topics, and those that follow the cluster, their missing replicas.
     Grow,
 }
 
@@ -334,7 +335,8 @@ struct DecisionBuilder<'a> {
 /// A topic's settings that concern its replicas.
 #[derive(Clone, Copy)]
 struct ReplicaPolicy {
-    min_isr: MinIsr,
+    /// The `min.insync.replicas` of the topic or of all brokers.
+    min_isr: Option<usize>,
     /// `unclean.leader.election.enable`.
     allows_unclean: bool,
 }
@@ -437,7 +439,16 @@ impl DecisionBuilder<'_> {
         before: &'p PartitionState,
         policy: ReplicaPolicy,
     ) -> PartitionChange<'p> {
-        let mut change = PartitionChange::of(before, policy.min_isr).candidates(policy.candidates());
+        let min_isr =
+            (policy.min_isr).map_or_else(|| MinIsr::of_replicas(&self.image, before), MinIsr::Fixed);
+        let mut change = PartitionChange::of(before, min_isr).candidates(policy.candidates());
+        let heard = before
+            .replicas
+            .iter()
+            .map(|id| (*id, self.sessions.responsiveness(*id)));
+        change.unresponsive = heard
+            .filter(|(_, heard)| *heard != Responsiveness::Prompt)
+            .collect();
         // No report comes from a broker without the feature: it has not started since a restore, or a recovery has given
         // it up. The broker of a single-node cluster sends no heartbeats.
         let mut brokers = before.replicas.iter().filter_map(|id| self.image.broker(*id));
@@ -490,37 +501,21 @@ impl DecisionBuilder<'_> {
         self.image.configs(&ConfigResource::Broker(None))?.get(name)
     }
 
-    /// Whether a broker's setting has its default.
-    fn is_unset(&self, name: &str) -> bool {
-        self.cluster_default(name).is_none() && !self.rules.is_set(name)
-    }
-
-    fn has_safe_defaults(&self) -> bool {
-        let own = || {
-            self.rules
-                .default_value(&ConfigResource::Broker(None), SAFE_DEFAULTS)
-        };
-        let value = self
-            .cluster_default(SAFE_DEFAULTS)
-            .map(ToString::to_string)
-            .or_else(own);
-        value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    /// `default.replication.factor`, if this node sets it.
+    fn chosen_replication_factor(&self) -> Option<i16> {
+        let is_set = self.rules.is_set("default.replication.factor");
+        is_set.then_some(self.defaults.replication_factor)
     }
 
     fn policy(&self, topic: &Topic) -> ReplicaPolicy {
         let resource = ConfigResource::Topic(topic.name.clone());
         let own = |name: &str| self.image.configs(&resource)?.get(name);
-        let value = |name: &str| match own(name).or_else(|| self.cluster_default(name)) {
-            Some(value) => Some(value.to_string()),
-            None => self.rules.default_value(&resource, name),
-        };
+        let dynamic = |name: &str| own(name).or_else(|| self.cluster_default(name));
+        let unclean = dynamic(UNCLEAN).map(ToString::to_string);
         ReplicaPolicy {
-            min_isr: match own(MIN_ISR).is_none() && self.is_unset(MIN_ISR) {
-                true if self.has_safe_defaults() => MinIsr::SafeDefault,
-                true => MinIsr::Fixed(1),
-                false => MinIsr::Fixed(value(MIN_ISR).and_then(|value| value.parse().ok()).unwrap_or(1)),
-            },
-            allows_unclean: value(UNCLEAN).is_some_and(|value| value == "true")
+            min_isr: dynamic(MIN_ISR).map(|value| value.parse().unwrap_or(1)),
+            allows_unclean: (unclean.or_else(|| self.rules.default_value(&resource, UNCLEAN)))
+                .is_some_and(|value| value == "true")
                 || PlantedBug::UncleanLeader.is_on(),
         }
     }

@@ -4,7 +4,9 @@
 use klamm_protocol::ids::{BrokerId, TopicId};
 
 use super::election::LeaderKind;
-use crate::image::{LOSS_EPOCH_STEP, NO_LEADER, PartitionState, RarePartitionFields, safe_min_isr};
+use super::sessions::Responsiveness;
+use crate::image::{LOSS_EPOCH_STEP, NO_LEADER, PartitionState, RarePartitionFields};
+use crate::min_isr::MinIsr;
 
 /// Which replicas may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,14 +18,6 @@ pub(super) enum LeaderCandidates {
     InSync,
     /// The same; if there is none, any replica that is alive.
     Any,
-}
-
-/// A topic's `min.insync.replicas`.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum MinIsr {
-    Fixed(usize),
-    /// No setting has a value, and the cluster has the safe defaults. Each partition's follows its replicas.
-    SafeDefault,
 }
 
 /// A partition and its requested change (Kafka: `PartitionChangeBuilder`).
@@ -50,6 +44,8 @@ pub(super) struct PartitionChange<'a> {
     pub(super) compares_logs: bool,
     /// The result of comparing the logs (`election`).
     pub(super) chosen: Option<(BrokerId, LeaderKind)>,
+    /// The replicas whose heartbeats are overdue. They may lack records that the leader has acknowledged with `acks=1`.
+    pub(super) unresponsive: Vec<(BrokerId, Responsiveness)>,
 }
 
 impl<'a> PartitionChange<'a> {
@@ -70,6 +66,7 @@ impl<'a> PartitionChange<'a> {
             fences_fetches: false,
             compares_logs: false,
             chosen: None,
+            unresponsive: Vec::new(),
         }
     }
 
@@ -192,10 +189,7 @@ impl<'a> PartitionChange<'a> {
     /// The smallest ISR with which the high watermark moves. The leader does not count the replicas that a reassignment adds.
     pub(super) fn isr_min(&self) -> usize {
         let settled = self.replicas.len().saturating_sub(self.adding.len());
-        match self.min_isr {
-            MinIsr::Fixed(value) => value.min(settled).max(1),
-            MinIsr::SafeDefault => safe_min_isr(settled),
-        }
+        self.min_isr.for_replicas(settled)
     }
 
     /// Replicas outside the ISR that have all acknowledged records. While the ISR is smaller than
@@ -222,12 +216,22 @@ impl<'a> PartitionChange<'a> {
         let trusts_elr = self.isr.is_empty() && !self.compares_logs;
         let has_all = |id: BrokerId| self.isr.contains(&id) || (trusts_elr && elr.contains(&id));
         let may_lead = |id: &BrokerId| has_all(*id) && is_alive(*id);
-        let preferred = self
-            .replicas
-            .first()
-            .filter(|_| self.candidates == LeaderCandidates::PreferredFirst);
-        let mut in_order = preferred.into_iter().chain([&present]).chain(&self.replicas);
-        if let Some(leader) = in_order.find(|id| may_lead(id)) {
+        let responsiveness = |id: &&BrokerId| {
+            let overdue = self.unresponsive.iter().find(|(other, _)| other == *id);
+            overdue.map_or(Responsiveness::Prompt, |(_, responsiveness)| *responsiveness)
+        };
+        let preferred = self.replicas.first().filter(|id| {
+            self.candidates == LeaderCandidates::PreferredFirst
+                && responsiveness(id) != Responsiveness::Silent
+        });
+        let successor = || {
+            self.replicas
+                .iter()
+                .filter(|id| may_lead(id))
+                .min_by_key(responsiveness)
+        };
+        let mut in_order = preferred.into_iter().chain([&present]);
+        if let Some(leader) = in_order.find(|id| may_lead(id)).or_else(successor) {
             let found = if self.isr.contains(leader) {
                 LeaderKind::InSync
             } else {

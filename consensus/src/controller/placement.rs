@@ -17,13 +17,13 @@ use crate::replica_counts::{BrokerCounts, ReplicaCounts};
 use spread::{CandidateBroker, SpreadRequest, SuccessorCount, spread};
 
 /// A registered broker, and whether it can take replicas.
-struct UsableBroker<'a> {
-    id: BrokerId,
-    rack: Option<&'a str>,
-    fenced: bool,
-    is_full: bool,
+pub(super) struct UsableBroker<'a> {
+    pub(super) id: BrokerId,
+    pub(super) rack: Option<&'a str>,
+    pub(super) fenced: bool,
+    pub(super) is_full: bool,
     /// The broker is shutting down, drained or cordoned, and gets no more replicas.
-    leaves: bool,
+    pub(super) leaves: bool,
     is_drained: bool,
     is_cordoned: bool,
 }
@@ -96,59 +96,14 @@ impl DecisionBuilder<'_> {
         let chosen = choose_brokers(&brokers, &self.image.index.replica_counts, present, request);
         Ok(chosen.into_iter().map(partition).collect())
     }
-
-    /// Adds the missing replicas of internal topics, as soon as there are brokers for them. An internal topic is
-    /// created when the first client needs it, perhaps before most brokers have registered.
-    pub(super) fn grow(&mut self) {
-        for (name, wanted) in self.rules.internal_topics() {
-            let image = self.image.clone();
-            if let Some(topic) = image.topic_by_name(name) {
-                self.grow_topic(&image, topic, usize::try_from(wanted).unwrap_or(0));
-            }
-        }
-    }
-
-    fn grow_topic(&mut self, image: &MetadataImage, topic: &Topic, wanted: usize) {
-        if topic
-            .partitions
-            .iter()
-            .all(|partition| partition.replicas.len() >= wanted)
-        {
-            return;
-        }
-        let brokers = usable_brokers(image);
-        let mut in_topic = ReplicaCounts::of(topic.partitions.iter().map(target_replicas));
-        // Leaders and successors are chosen anew, so only the partitions so far count for them.
-        let mut ordered = ReplicaCounts::default();
-        for (index, partition) in (0..).zip(&topic.partitions) {
-            let holds = |broker: &&UsableBroker<'_>| partition.replicas.contains(&broker.id);
-            let mut chosen: Vec<&UsableBroker<'_>> = brokers.iter().filter(holds).collect();
-            let before = chosen.len();
-            while chosen.len() < wanted
-                && let Some(next) = next_replica(&brokers, &chosen, &in_topic)
-            {
-                chosen.push(next);
-            }
-            if before == 0 || chosen.len() == before || partition.is_reassigning() {
-                ordered.update(None, Some(target_replicas(partition)));
-                continue;
-            }
-            let target = in_even_order(chosen.iter().map(|broker| broker.id).collect(), &ordered);
-            in_topic.update(Some(&partition.replicas[..]), Some(&target[..]));
-            ordered.update(None, Some(&target[..]));
-            if let Err(refusal) = self.begin_reassignment(true, &topic.name, index, &target) {
-                tracing::warn!(
-                    topic = &*topic.name,
-                    index,
-                    ?refusal,
-                    "an internal topic gets no more replicas"
-                );
-            }
-        }
-    }
 }
 
 impl MetadataImage {
+    /// The replicas that a topic without a chosen factor gets now.
+    pub fn default_replication_factor(&self) -> usize {
+        keep_safe_brokers(&mut usable_brokers(self)).unsigned_abs().into()
+    }
+
     /// The partitions, by topic and index, that have several replicas in one rack and none in another that could take
     /// one. That happens when replicas are placed or moved while a rack has no broker, or by hand.
     pub fn partitions_lacking_a_rack(&self) -> impl Iterator<Item = (&Topic, usize)> {
@@ -255,7 +210,7 @@ pub(super) fn without_full_brokers(image: &MetadataImage, mut partition: Partiti
     partition
 }
 
-fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
+pub(super) fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
     let cluster_default = image.configs(&ConfigResource::Broker(None));
     let listed = cluster_default
         .and_then(|configs| configs.get(DRAINED_BROKERS))
@@ -275,32 +230,6 @@ fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
         is_cordoned: is_cordoned(image, broker),
     });
     brokers.collect()
-}
-
-/// The active broker for another replica, besides those `chosen`: preferably in another rack, then the one with the
-/// fewest replicas.
-fn next_replica<'b, 'a>(
-    brokers: &'b [UsableBroker<'a>],
-    chosen: &[&UsableBroker<'a>],
-    counts: &ReplicaCounts,
-) -> Option<&'b UsableBroker<'a>> {
-    let is_free = |broker: &&UsableBroker<'a>| {
-        !broker.fenced && !broker.leaves && chosen.iter().all(|other| other.id != broker.id)
-    };
-    brokers.iter().filter(is_free).min_by_key(|broker| {
-        let in_rack = chosen.iter().filter(|other| other.rack == broker.rack).count();
-        let replicas = counts.on(broker.id).map_or(0, |counts| counts.replicas);
-        (in_rack, broker.is_full, replicas)
-    })
-}
-
-/// Puts the broker with the fewest leaders first, and the one that succeeds it least often second.
-fn in_even_order(mut replicas: Vec<BrokerId>, counts: &ReplicaCounts) -> Vec<BrokerId> {
-    replicas.sort_by_key(|id| counts.on(*id).map_or(0, |counts| counts.leaders));
-    if let Some(leader) = counts.on(replicas[0]) {
-        replicas[1..].sort_by_key(|id| leader.successors.get(id).copied());
-    }
-    replicas
 }
 
 #[cfg(test)]

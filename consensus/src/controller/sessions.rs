@@ -12,6 +12,7 @@ use klamm_storage::LogKey;
 use super::SAFE_REPLICAS;
 use super::backlog::Backlog;
 use super::election::ElectionWait;
+use crate::growth::GrowthReport;
 use crate::image::MetadataImage;
 use crate::lease::{SESSION_HEARTBEATS, backdated_ticks_max};
 use crate::reports::LogSummary;
@@ -50,6 +51,8 @@ pub(crate) struct BrokerSessions {
     elections: BTreeMap<LogKey, OpenElection>,
     /// The replicas that lack their oldest segments, each with the tick at which its report expires.
     missing_starts: BTreeMap<(LogKey, BrokerId), u64>,
+    /// The latest of each broker.
+    pub(super) growth_reports: BTreeMap<BrokerId, GrowthReport>,
     pub(crate) backlog: Backlog,
     /// For the image that the controller decides against.
     pub(super) spare_topics: SpareTopics,
@@ -71,6 +74,16 @@ impl OpenElection {
         let own = self.logs.iter().find(|(reporter, _)| *reporter == broker);
         own.map(|(_, log)| log.as_ref())
     }
+}
+
+/// How recently the controller has heard from a broker, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Responsiveness {
+    Prompt,
+    /// It has missed two heartbeats, or has sent none to this controller yet.
+    Late,
+    /// It has missed all heartbeats of the session that its leases rely on.
+    Silent,
 }
 
 /// Why a broker's session ends.
@@ -105,6 +118,8 @@ struct BrokerSession {
     lease_session_ticks: u64,
     /// The tick of its latest heartbeat at this controller.
     heard: Option<u64>,
+    /// The ticks since then in which it has waited for this controller's response.
+    excused_ticks: u64,
     cause: FenceCause,
     /// The broker has read the metadata log up to this index.
     metadata_index: u64,
@@ -145,6 +160,7 @@ impl BrokerSessions {
             brokers: BTreeMap::new(),
             elections: BTreeMap::new(),
             missing_starts: BTreeMap::new(),
+            growth_reports: BTreeMap::new(),
             backlog: Backlog::default(),
             spare_topics: SpareTopics::default(),
         };
@@ -232,6 +248,7 @@ impl BrokerSessions {
         self.backlog.on_heard_from(broker);
         let session = self.brokers.entry(broker).or_default();
         session.heard = Some(self.now);
+        session.excused_ticks = 0;
         (session.ends, session.cause) = (self.now + self.session_ticks, FenceCause::SessionTimeout);
     }
 
@@ -239,6 +256,7 @@ impl BrokerSessions {
     pub(crate) fn excuse_tick(&mut self, broker: BrokerId) {
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.ends += 1;
+            session.excused_ticks += 1;
         }
     }
 
@@ -292,6 +310,22 @@ impl BrokerSessions {
         session.is_some_and(|session| self.now < session.lease_session_ends(self.session_ticks))
     }
 
+    pub(super) fn responsiveness(&self, broker: BrokerId) -> Responsiveness {
+        let Some(session) = self.brokers.get(&broker) else {
+            return Responsiveness::Late;
+        };
+        let heard = session.heard.unwrap_or(0);
+        let lease_ticks = session.lease_session_ends(self.session_ticks) - heard;
+        let silent_ticks = self.now.saturating_sub(heard + session.excused_ticks);
+        if silent_ticks >= lease_ticks {
+            Responsiveness::Silent
+        } else if silent_ticks > 2 * lease_ticks / SESSION_HEARTBEATS || session.heard.is_none() {
+            Responsiveness::Late
+        } else {
+            Responsiveness::Prompt
+        }
+    }
+
     /// Makes a broker's sessions at least as long as its leases assume.
     pub(crate) fn cover_leases(&mut self, broker: BrokerId, lease_session_ticks: u64) {
         self.lease_session_ticks_max = self.lease_session_ticks_max.max(Some(lease_session_ticks));
@@ -307,6 +341,7 @@ impl BrokerSessions {
 
     pub(crate) fn forget(&mut self, broker: BrokerId) {
         self.brokers.remove(&broker);
+        self.growth_reports.remove(&broker);
         self.backlog.forget(broker);
     }
 

@@ -85,6 +85,7 @@ impl World {
         let epoch = self.image.broker(BrokerId(id)).map_or(-1, |broker| broker.epoch);
         let request = ControllerRequest::Heartbeat(BrokerHeartbeat {
             replicas: Vec::new(),
+            growth: None,
             broker_id: BrokerId(id),
             broker_epoch: epoch,
             metadata_index: self.index - 1,
@@ -271,31 +272,6 @@ fn the_last_in_sync_replica_stays_eligible_and_leads_again() {
     assert_eq!(world.elect(ElectionType::Preferred, "t"), 80);
     assert_eq!(world.heartbeat(2, false), "active");
     assert_eq!(world.show("t"), "leader 2 of 1,2 isr 2 E3 P3");
-}
-
-#[test]
-fn the_safe_default_of_min_isr_follows_the_replicas_and_is_not_stored() {
-    let mut world = World::new(3);
-    let safe_defaults = (SAFE_DEFAULTS.into(), Some("true".into()));
-    world.submit(ControllerRequest::AlterConfigs {
-        edits: vec![crate::request::ConfigEdits {
-            resource: ConfigResource::Broker(None),
-            edit: crate::request::ConfigEdit::Replace(vec![safe_defaults]),
-        }],
-        validate_only: false,
-    });
-    world.create("two", &[1, 2], &[]);
-    world.create("two-set", &[1, 2], &[("min.insync.replicas", "2")]);
-    world.create("three", &[1, 2, 3], &[]);
-    assert_eq!(world.image.configs(&ConfigResource::Topic("two".into())), None);
-    world.fence(3);
-    world.fence(2);
-    assert_eq!(world.show("two"), "leader 1 of 1,2 isr 1 E0 P1");
-    assert_eq!(world.show("three"), "leader 1 of 1,2,3 isr 1 elr 2 E0 P2");
-    // A controller of 0.5.0 leaves this state without the setting too.
-    assert_eq!(world.show("two-set"), "leader 1 of 1,2 isr 1 elr 2 E0 P1");
-    let minima = ["two", "three", "two-set"].map(|topic| world.partition(topic).safe_min_isr());
-    assert_eq!(minima, [1, 2, 2]);
 }
 
 #[test]
@@ -562,6 +538,7 @@ fn a_replica_in_a_lost_directory_stays_eligible_only_if_no_other_is_in_sync() {
         fenced.iter().for_each(|id| world.fence(*id));
         world.submit(ControllerRequest::Heartbeat(BrokerHeartbeat {
             replicas: Vec::new(),
+            growth: None,
             broker_id: BrokerId(2),
             broker_epoch: world.image.broker(BrokerId(2)).unwrap().epoch,
             metadata_index: world.index,
@@ -581,6 +558,7 @@ fn a_lost_directory_takes_its_replicas_out() {
     let broker = world.image.broker(BrokerId(1)).unwrap().clone();
     let mut heartbeat = BrokerHeartbeat {
         replicas: Vec::new(),
+        growth: None,
         broker_id: BrokerId(1),
         broker_epoch: broker.epoch,
         metadata_index: world.index,
@@ -745,6 +723,7 @@ fn a_partition_does_not_wait_for_a_last_leader_that_has_set_its_logs_aside() {
     }
 }
 
+mod defaults;
 mod placement;
 mod state_topics;
 
@@ -753,6 +732,7 @@ fn a_new_partition_does_not_rely_on_a_full_broker_while_another_has_room() {
     let mut world = World::new(3);
     world.submit(ControllerRequest::Heartbeat(BrokerHeartbeat {
         replicas: Vec::new(),
+        growth: None,
         broker_id: BrokerId(3),
         broker_epoch: world.image.broker(BrokerId(3)).unwrap().epoch,
         metadata_index: world.index - 1,

@@ -104,6 +104,7 @@ impl DecisionBuilder<'_> {
             name,
             partitions: partitions.iter().map(partition_record).collect(),
             configs: config_records(created.configs.iter()),
+            follows_cluster: topic.assignments.is_empty() && self.replication_factor_of(topic).is_none(),
         });
         self.switch_producer_id_region(&created.configs);
         Ok(created)
@@ -167,14 +168,18 @@ impl DecisionBuilder<'_> {
             let message = "Number of partitions was set to an invalid non-positive value.";
             return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, message));
         }
-        let replication_factor = match topic.replication_factor {
-            -1 if self.has_safe_defaults() && self.is_unset("default.replication.factor") => {
-                return self.place_safely(self.partitions_of(topic));
-            }
-            -1 => self.defaults.replication_factor,
-            factor => factor,
-        };
-        self.place(&[], self.partitions_of(topic), replication_factor)
+        match self.replication_factor_of(topic) {
+            Some(factor) => self.place(&[], self.partitions_of(topic), factor),
+            None => self.place_safely(self.partitions_of(topic)),
+        }
+    }
+
+    /// The factor that the client or a setting has chosen for a topic without assignments.
+    fn replication_factor_of(&self, topic: &NewTopic) -> Option<i16> {
+        match topic.replication_factor {
+            -1 => self.chosen_replication_factor(),
+            factor => Some(factor),
+        }
     }
 
     /// The partitions that the client assigned itself.

@@ -4,10 +4,10 @@ use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{Str, Uuid};
 
 use super::{MetadataStateMachine, RecoveredState};
-use crate::controller::{SAFE_DEFAULTS, SAFE_REPLICAS};
-use crate::image::{ConfigResource, MetadataDelta, MetadataImage, Voter};
+use crate::controller::SAFE_REPLICAS;
+use crate::image::{MetadataDelta, MetadataImage, Voter};
 use crate::quorum::LogEntry;
-use crate::record::{ClusterFormed, ConfigRecord, ConfigsChanged, MetadataRecord};
+use crate::record::{ClusterFormed, MetadataRecord};
 use crate::replay::replay;
 use crate::snapshot::{feature_records, voter_record};
 
@@ -71,19 +71,14 @@ impl MetadataStateMachine {
             voters: voters.iter().map(voter_record).collect(),
             features: feature_records(self.formation.features.iter().cloned()),
         });
-        let rules = self.controller.rules();
-        let is_safe = voters.len() >= SAFE_REPLICAS && !rules.is_set(SAFE_DEFAULTS);
-        if is_safe && rules.is_broker() {
+        if voters.len() >= SAFE_REPLICAS && self.controller.rules().is_broker() {
             leading.sessions.gather();
         }
-        // The setting comes first, so that no change of the leader leaves the cluster without it.
-        for record in is_safe.then(safe_defaults).into_iter().chain([record]) {
-            let formed = replay(&mut leading.decided, &mut MetadataDelta::default(), &record);
-            assert!(
-                formed.is_ok() && self.quorum.propose(&record.encode()),
-                "a leader that has just begun takes proposals"
-            );
-        }
+        let formed = replay(&mut leading.decided, &mut MetadataDelta::default(), &record);
+        assert!(
+            formed.is_ok() && self.quorum.propose(&record.encode()),
+            "a leader that has just begun takes proposals"
+        );
         self.follow_quorum();
     }
 
@@ -92,17 +87,4 @@ impl MetadataStateMachine {
         let voters = &self.formation.voters;
         voters.iter().any(|voter| voter.node_id == self.formation.node_id)
     }
-}
-
-/// The record that switches [`SAFE_DEFAULTS`] on for all brokers.
-pub fn safe_defaults() -> MetadataRecord {
-    let all = ConfigResource::Broker(None);
-    MetadataRecord::from(ConfigsChanged {
-        resource_type: all.resource_type(),
-        resource_name: all.name(),
-        configs: vec![ConfigRecord {
-            name: SAFE_DEFAULTS.into(),
-            value: Some("true".into()),
-        }],
-    })
 }

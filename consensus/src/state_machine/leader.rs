@@ -24,7 +24,7 @@ const MAX_WAITING: usize = 10_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// Ticks between two rounds of unclean elections (Kafka: `unclean.leader.election.interval.ms`, five minutes).
 const UNCLEAN_TICKS: u64 = 6_000;
-/// Ticks between two checks whether internal topics have all their replicas.
+/// Ticks between two checks whether topics have all their replicas.
 const GROW_TICKS: u64 = 200;
 /// How long a planned change waits for the leases of leaders. With Kafka's session timeout, a hung leader or follower is
 /// fenced by then.

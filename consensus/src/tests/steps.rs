@@ -110,6 +110,7 @@ impl Cluster {
             lost_directory_ids: Vec::new(),
             full_directory_ids: Vec::new(),
             replicas: Vec::new(),
+            growth: None,
         }
     }
 

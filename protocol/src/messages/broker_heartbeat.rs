@@ -27,6 +27,23 @@ pub struct BrokerHeartbeatRequest {
     /// Klamm's own: replicas whose state the controller has to know.
     #[field(tag = 20_000, tagged = "0+", own)]
     pub replicas: Vec<ReportedReplica>,
+    /// Klamm's own: the bytes that further replicas may take on this broker; -1 if this heartbeat does not say.
+    #[field(tag = 20_001, tagged = "0+", own, default = "-1")]
+    pub room_bytes: i64,
+    /// Klamm's own: partitions that it leads, and that are to get more replicas.
+    #[field(tag = 20_002, tagged = "0+", own)]
+    pub growing_partitions: Vec<ReportedSize>,
+}
+
+/// Klamm's own: the size of a partition's log.
+#[derive(Clone, Debug, PartialEq, Struct)]
+pub struct ReportedSize {
+    /// The topic.
+    pub topic_id: Uuid,
+    /// The partition.
+    pub partition: i32,
+    /// The bytes of its segments.
+    pub size_bytes: i64,
 }
 
 /// Klamm's own: the state of one replica.

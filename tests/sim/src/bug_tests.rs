@@ -11,7 +11,7 @@ use crate::run::{Options, Outcome, STEPS};
 use crate::scenarios::short_leader;
 use crate::settings::{Layout, has_short_session};
 use crate::standby::LinkBug;
-use crate::{backup, cluster, run, turnover};
+use crate::{backup, cluster, durability, run, turnover};
 
 /// About one seed in 80 finds the rarest bug, which then escapes a search of 1,000 once in 250,000 changes of the broker.
 const SEEDS: Range<u64> = 0..2_340;
@@ -111,6 +111,7 @@ searches! {
         silent_cut_is_found_in_a_cluster: SilentCut in short_leader,
         unsynced_start_is_found_in_a_cluster: UnsyncedStart in erasure,
         ignored_quorum_is_found_in_a_turnover: IgnoredQuorum in turnover,
+        unsynced_commit_is_found: UnsyncedCommit in durability,
     }
     others {
         early_commit_is_found: EarlyCommit in run,

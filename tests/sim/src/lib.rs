@@ -20,6 +20,7 @@ pub mod checker;
 pub mod clients;
 pub mod cluster;
 mod damage;
+pub mod durability;
 pub mod event;
 mod faults;
 pub mod groups;

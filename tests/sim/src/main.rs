@@ -60,6 +60,9 @@ struct Arguments {
     /// Run three to five nodes, which an operator restarts, wipes, removes and adds whenever the cluster's check allows it.
     #[arg(long, conflicts_with_all = ["cluster", "queue", "groups", "tier", "backup", "rivals", "standby", "power"])]
     turnover: bool,
+    /// Run one to three nodes with the default settings, or one that grows to three, and cut the power of one at a time.
+    #[arg(long, conflicts_with_all = ["cluster", "queue", "groups", "tier", "backup", "rivals", "standby", "power", "turnover"])]
+    durability: bool,
     /// Give the broker a deliberate bug, and search for the first seed that finds it.
     #[arg(long, value_parser = bug)]
     bug: Option<PlantedBug>,
@@ -73,6 +76,7 @@ impl Arguments {
             _ if self.groups => klamm_sim::groups::run(options),
             _ if self.power => klamm_sim::power::run(options),
             _ if self.turnover => klamm_sim::turnover::run(options),
+            _ if self.durability => klamm_sim::durability::run(options),
             _ if self.tier => klamm_sim::tier::run(options),
             _ if self.backup => klamm_sim::backup::run(options),
             _ if self.rivals => klamm_sim::rivals::run(options),
@@ -89,6 +93,7 @@ impl Arguments {
             _ if self.groups => " --groups",
             _ if self.power => " --power",
             _ if self.turnover => " --turnover",
+            _ if self.durability => " --durability",
             _ if self.tier => " --tier",
             _ if self.backup => " --backup",
             _ if self.rivals => " --rivals",

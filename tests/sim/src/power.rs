@@ -163,7 +163,7 @@ fn cut_and_audit(run: &mut Run, shape: Shape) -> Result<(), &'static str> {
     }
 }
 
-fn step_until(
+pub(crate) fn step_until(
     run: &mut Run,
     awaited: &'static str,
     is_done: impl Fn(&Run) -> bool,

@@ -31,7 +31,7 @@ impl Layout {
         Layout::of(3, 3..4),
     ];
 
-    const fn of(brokers: usize, voters: Range<HostId>) -> Layout {
+    pub(crate) const fn of(brokers: usize, voters: Range<HostId>) -> Layout {
         Layout { brokers, voters }
     }
 
@@ -110,13 +110,14 @@ pub(crate) fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig
     member_with(host, layout, syncs, &[])
 }
 
-/// The same with more settings.
-pub(crate) fn member_with(
-    host: HostId,
-    layout: &Layout,
-    syncs: bool,
-    more: &[(&'static str, &str)],
-) -> BrokerConfig {
+/// The settings of a node that has only those which make it a member of its cluster.
+pub(crate) fn member_with_defaults(host: HostId, layout: &Layout) -> BrokerConfig {
+    let mut own = membership(host, layout);
+    own.push(("log.dirs", "/data".to_owned()));
+    load_only(own.into_iter())
+}
+
+fn membership(host: HostId, layout: &Layout) -> Vec<(&'static str, String)> {
     let broker = ("broker", format!("PLAINTEXT://127.0.0.1:{}", port(host)));
     let controller = (
         "controller",
@@ -131,21 +132,32 @@ pub(crate) fn member_with(
         .voters
         .clone()
         .map(|host| format!("{host}@127.0.0.1:{}", controller_port(host)));
-    let mut own = vec![
+    vec![
         ("node.id", host.to_string()),
         ("process.roles", roles.join(",")),
         ("listeners", listeners.join(",")),
+        ("controller.quorum.voters", voters.collect::<Vec<_>>().join(",")),
         ("klamm.cluster.grow", "true".to_owned()),
+    ]
+}
+
+/// Like [`member`], with more settings.
+pub(crate) fn member_with(
+    host: HostId,
+    layout: &Layout,
+    syncs: bool,
+    more: &[(&'static str, &str)],
+) -> BrokerConfig {
+    let mut own = membership(host, layout);
+    own.extend([
         ("klamm.move.rate", "20000".to_owned()),
         ("remote.log.manager.task.interval.ms", "500".to_owned()),
-        ("klamm.cluster.safe.defaults", "true".to_owned()),
         ("transaction.state.log.replication.factor", "3".to_owned()),
         ("transaction.state.log.min.isr", "2".to_owned()),
         ("klamm.scrub.rate", "100000000".to_owned()),
         ("klamm.scrub.interval.ms", "4000".to_owned()),
         ("log.cleaner.backoff.ms", "1000".to_owned()),
         ("leader.imbalance.check.interval.seconds", "7".to_owned()),
-        ("controller.quorum.voters", voters.collect::<Vec<_>>().join(",")),
         ("replica.lag.time.max.ms", "3000".to_owned()),
         ("broker.rack", format!("rack-{host}")),
         ("replica.selector.class", BY_RACK.to_owned()),
@@ -155,7 +167,7 @@ pub(crate) fn member_with(
             "share.coordinator.state.topic.prune.interval.ms",
             "5000".to_owned(),
         ),
-    ];
+    ]);
     own.extend(SHORT_GROUPS.map(|(name, value)| (name, value.to_owned())));
     own.extend(more.iter().map(|(name, value)| (*name, (*value).to_owned())));
     own.extend(syncs.then(|| ("log.flush.interval.messages", "1".to_owned())));
@@ -182,13 +194,16 @@ const SHORT_GROUPS: [(&str, &str); 14] = [
 
 fn load(own: &[(&str, String)]) -> BrokerConfig {
     let shared = PROPERTIES.map(|(name, value)| (name, value.to_owned()));
+    load_only(shared.into_iter().chain(own.iter().cloned()))
+}
+
+fn load_only<'a>(settings: impl Iterator<Item = (&'a str, String)>) -> BrokerConfig {
     let assignment = |(name, value): (&str, String)| Assignment {
         name: name.to_owned(),
         value,
         origin: Origin::CommandLine,
     };
-    let own = own.iter().cloned();
-    let assignments: Vec<Assignment> = shared.into_iter().chain(own).map(assignment).collect();
+    let assignments: Vec<Assignment> = settings.map(assignment).collect();
     config::load(&assignments, None)
         .expect("the settings of the simulator are sound")
         .config

@@ -90,10 +90,7 @@ pub(crate) fn play(options: &Options, bug: Option<LinkBug>) -> Outcome {
             let delay_ms = if options.seed % 3 == 2 { "300" } else { "0" };
             own.push(("klamm.standby.compaction.delay.ms", delay_ms));
             if nodes == 1 {
-                own.extend([
-                    ("klamm.cluster.safe.defaults", "false"),
-                    ("transaction.state.log.min.isr", "1"),
-                ]);
+                own.push(("transaction.state.log.min.isr", "1"));
             }
             host.configure_member(&layout(first..first + nodes), syncs, &own);
         }

@@ -147,6 +147,8 @@ pub(crate) struct PartitionResult {
     next_offset: i64,
     /// The reader has everything: the session checks the partition again only after a change.
     is_settled: bool,
+    /// A consumer could read more after a sync.
+    needs_commit_sync: bool,
     /// Looks up the aborted transactions among the records.
     aborted_job: Option<Box<AbortedJob>>,
     aborted: Vec<AbortedTransaction>,
@@ -560,6 +562,7 @@ impl PartitionResult {
             is_tentative: false,
             next_offset: -1,
             is_settled: false,
+            needs_commit_sync: false,
             aborted_job: None,
             aborted: Vec::new(),
         }

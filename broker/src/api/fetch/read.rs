@@ -81,6 +81,9 @@ impl Handler<'_> {
                 budget.at_least_one &= !is_converted;
                 jobs.push((io_queue, job.for_sendfile()));
             }
+            if let Some(key) = outcome.key.filter(|_| outcome.needs_commit_sync) {
+                self.replicas.hasten_commit(self.cx, key);
+            }
             outcomes.push(outcome);
         }
         (outcomes, jobs)
@@ -190,6 +193,7 @@ impl Handler<'_> {
         let bound = call.bound(partition);
         outcome.bound = bound;
         outcome.is_settled = call.has_settled(partition, requested.offset);
+        outcome.needs_commit_sync = call.follower.is_none() && partition.needs_commit_sync(self.cx);
         if call.held_ms > 0 {
             return Ok((outcome, None));
         }

@@ -1,4 +1,4 @@
-//! Holds the response for a sink or a query until its records are synced. After a power cut, new records get the offsets
+//! Holds the response for a sink or a query until its records are synced. After a power cut of all replicas, new records get the offsets
 //! of lost ones, and such a reader would skip or overwrite them.
 
 use klamm_protocol::Records;
@@ -6,6 +6,7 @@ use klamm_protocol::Records;
 use super::{Fetch, FetchCall, Handler, PartitionResult};
 use crate::api::next::NextAction;
 use crate::base::small_list::SmallList;
+use crate::replica::ReplicaShard;
 use crate::waiting::WaitLimit;
 
 /// After this time, the response leaves without the unsynced records, and the client asks again.
@@ -18,10 +19,12 @@ impl Handler<'_> {
         call: FetchCall,
         outcomes: Vec<PartitionResult>,
     ) -> NextAction<Fetch> {
+        if !ReplicaShard::reads_synced(self.cx, self.caller) {
+            return self.write_response(call, outcomes);
+        }
         let mut levels = SmallList::new();
         for outcome in outcomes.iter().filter(|outcome| !outcome.records.is_empty()) {
             if let Some(key) = outcome.key
-                && self.replicas.reads_synced(self.cx, self.caller, key)
                 && let Some(level) = self.replicas.sync_to(self.cx, key, outcome.next_offset)
             {
                 levels.push((key, level));
@@ -38,8 +41,7 @@ impl Handler<'_> {
         NextAction::Wait(Fetch::Syncing(call, outcomes))
     }
 
-    /// Responds once the syncs have ended or timed out. A partition returns no records if it is gone, or if the client
-    /// needs them synced and some are not.
+    /// Responds once the syncs have ended or timed out. A partition returns no records if it is gone, or if some are not synced.
     pub(super) fn on_synced(
         &mut self,
         call: FetchCall,
@@ -47,12 +49,7 @@ impl Handler<'_> {
     ) -> NextAction<Fetch> {
         for outcome in &mut outcomes {
             let partition = outcome.key.and_then(|key| self.replicas.replica(&key).ok());
-            if partition.is_none_or(|partition| {
-                partition.log.recovery_point() < outcome.next_offset
-                    && self
-                        .replicas
-                        .reads_synced(self.cx, self.caller, partition.log.key())
-            }) {
+            if partition.is_none_or(|partition| partition.log.recovery_point() < outcome.next_offset) {
                 outcome.records = Records::default();
             }
         }

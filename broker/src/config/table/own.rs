@@ -18,7 +18,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Time from the beginning of one pass of the scrubber over all logs to that of the next, unless a pass takes longer.",
     ),
     boolean("klamm.sync.enable", "true").doc(
-        "Whether the broker syncs definitions and transactions before it confirms them, and other records within about a \
+        "Whether the broker syncs a record that no second replica has before it commits it, and other records within about a \
          second. With false, as in Kafka, only flush.messages and flush.ms protect records from a power cut.",
     ),
     long("klamm.sync.rate", "200").at_least(1).doc(
@@ -65,9 +65,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
          other nodes have to start with empty directories.",
     ),
-    boolean("klamm.cluster.safe.defaults", "false").managed().cluster_wide().doc(
-        "Whether default.replication.factor is 3 and min.insync.replicas is 2 for three or more replicas, where they are not set. \
-         A cluster that is formed with three or more voters switches it on for all brokers, unless it is set.",
+    boolean("klamm.cluster.safe.defaults", "true").managed().cluster_wide().refused(
+        "the defaults always follow the number of brokers. For Kafka's, set default.replication.factor=1 and min.insync.replicas=1",
     ),
     list("klamm.retired.directories", "").managed().cluster_wide().doc(
         "Ids of the log directories of voters that `klamm cluster recover` has given up. A node with one of them is refused. \

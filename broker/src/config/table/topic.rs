@@ -165,7 +165,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     int("min.insync.replicas", "1")
         .at_least(1)
         .broker_names(&["min.insync.replicas"])
-        .doc("In-sync replicas that a write with acks=all needs."),
+        .doc("In-sync replicas that a write with acks=all needs. Unless it is set, a partition with three or more replicas needs two."),
     boolean("preallocate", "false")
         .inert(reason::RESERVES)
         .broker_names(&["log.preallocate"])

@@ -9,12 +9,14 @@ pub(super) const SETTINGS: &[Setting] = &[
     int("num.partitions", "1")
         .at_least(1)
         .doc("Partitions of a topic that is created without a number."),
-    int("default.replication.factor", "1").doc("Replicas of a topic that is created without a number."),
+    int("default.replication.factor", "1").doc(
+"Replicas of a topic that is created without a number. Unless it is set, such a topic gets one for each broker, up to three, also when the cluster grows.",
+),
     boolean("delete.topic.enable", "true").doc("Whether topics can be deleted."),
     int("min.insync.replicas", "1")
         .at_least(1)
         .cluster_wide()
-        .doc("In-sync replicas that a write with acks=all needs."),
+        .doc("In-sync replicas that a write with acks=all needs. Unless it is set, a partition with three or more replicas needs two."),
     boolean("unclean.leader.election.enable", "false")
         .cluster_wide()
         .doc("Whether a replica that is not in sync may become leader, at the price of lost records."),

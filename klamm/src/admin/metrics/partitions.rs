@@ -107,14 +107,15 @@ impl PartitionMetrics {
             });
             let is_min_isr_set = config.is_min_isr_set(image, &topic.name);
             for (index, state) in (0..).zip(&topic.partitions).filter(|(_, state)| is_here(state)) {
-                let min_isr_max = match is_min_isr_set {
-                    true => state.replicas.len(),
-                    false => state.replicas.len().min(state.safe_min_isr()),
+                let min_isr = if is_min_isr_set {
+                    min_isr as usize
+                } else {
+                    state.safe_min_isr()
                 };
                 let infos = PartitionInfo {
                     state: state.clone(),
                     is_reported: is_reported(state),
-                    min_isr: min_isr_max.min(min_isr as usize),
+                    min_isr: min_isr.min(state.replicas.len()),
                 };
                 self.infos.insert((topic.name.clone(), index), infos);
             }

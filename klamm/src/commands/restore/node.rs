@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use klamm_broker::config::BrokerConfig;
 use klamm_cli::iso;
-use klamm_consensus::{FirstVoter, SAFE_DEFAULTS};
+use klamm_consensus::FirstVoter;
 use klamm_mirror_shell::copy::warnings::listed;
 use klamm_protocol::ids::BrokerId;
 use klamm_restore::{Backup, NewCluster, NewNode, RestoreAttempt, RestoreSummary, Store};
@@ -215,9 +215,7 @@ fn print_next_steps(
         restored.bytes.div_ceil(1 << 20)
     );
     if cluster.gets_three_replicas(backup) {
-        println!(
-            "Every partition has three replicas, and {SAFE_DEFAULTS}=true gives new topics three as well."
-        );
+        println!("Every partition has three replicas.");
     }
     if !restored.tiered.is_empty() {
         println!(

@@ -9,7 +9,7 @@ use klamm_consensus::record::{
 };
 use klamm_consensus::{
     BackupsImage, BootstrapMetadata, ConfigResource, FirstVoter, InheritedTier, NO_LEADER,
-    RETIRED_DIRECTORIES, SAFE_DEFAULTS, TiersChanged, TiersInherited, safe_defaults,
+    RETIRED_DIRECTORIES, SAFE_REPLICAS, TiersChanged, TiersInherited,
 };
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{Str, Uuid, standby};
@@ -34,9 +34,6 @@ const TIERED: &str = "remote.storage.enable";
 
 /// The internal topics. Their coordinators load them from the local disk only.
 const INTERNAL: [&str; 3] = ["__consumer_offsets", "__share_group_state", TRANSACTION_STATE];
-
-/// The replicas of a partition under [`SAFE_DEFAULTS`].
-const SAFE_REPLICAS: usize = 3;
 
 /// The cluster that a backup becomes.
 #[derive(Clone, Debug)]
@@ -94,10 +91,10 @@ impl NewCluster {
     fn is_larger(&self, backup: &Backup) -> bool {
         let partitions = backup.topics.iter().flat_map(|topic| &topic.partitions);
         let old: BTreeSet<&i32> = partitions.flat_map(|state| &state.replicas).collect();
-        old.len() < self.brokers.len().min(SAFE_REPLICAS) && !backup.records.iter().any(sets_safe_defaults)
+        old.len() < self.brokers.len().min(SAFE_REPLICAS)
     }
 
-    /// Whether the backup of one or two brokers becomes a cluster with three replicas of every partition, and the safe defaults.
+    /// Whether the backup of one or two brokers becomes a cluster with three replicas of every partition.
     pub fn gets_three_replicas(&self, backup: &Backup) -> bool {
         self.brokers.len() >= SAFE_REPLICAS && self.is_larger(backup)
     }
@@ -172,7 +169,7 @@ impl NewCluster {
                     match ConfigResource::from_parts(changed.resource_type, &changed.resource_name) {
                         Some(ConfigResource::Broker(Some(id))) if !self.brokers.contains(&id.0) => continue,
                         Some(ConfigResource::Broker(_)) => {
-                            changed.configs.retain(|config| self.keeps(&config.name));
+                            changed.configs.retain(|config| still_applies(&config.name));
                         }
                         _ => {}
                     }
@@ -180,9 +177,6 @@ impl NewCluster {
                 }
                 other => records.push(other),
             }
-        }
-        if self.gets_three_replicas(backup) {
-            records.push(safe_defaults());
         }
         let ids = ProducerIdsAllocated {
             broker_id: -1,
@@ -212,16 +206,15 @@ impl NewCluster {
             term: 1,
         }
     }
+}
 
-    /// Whether a broker setting still applies to the new brokers.
-    fn keeps(&self, name: &str) -> bool {
-        match name {
-            RETIRED_DIRECTORIES | DRAINED_BROKERS | "cordoned.log.dirs" => false,
-            // A copy that kept the link could make the original's primary a standby.
-            standby::DRILL | standby::LINK | standby::PEER | standby::STANDBY | standby::SWITCH_STEP => false,
-            SAFE_DEFAULTS => self.brokers.len() >= SAFE_REPLICAS,
-            _ => true,
-        }
+/// Whether a broker setting still applies to the new brokers.
+fn still_applies(name: &str) -> bool {
+    match name {
+        RETIRED_DIRECTORIES | DRAINED_BROKERS | "cordoned.log.dirs" => false,
+        // A copy that kept the link could make the original's primary a standby.
+        standby::DRILL | standby::LINK | standby::PEER | standby::STANDBY | standby::SWITCH_STEP => false,
+        _ => true,
     }
 }
 
@@ -229,22 +222,6 @@ impl NewCluster {
 fn may_be_tiered(topic: &TopicCreated) -> bool {
     let was_tiered = setting(topic, TIERED).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     !INTERNAL.contains(&&*topic.name) && (was_tiered || !topic.name.starts_with('_'))
-}
-
-fn sets_safe_defaults(record: &MetadataRecord) -> bool {
-    let MetadataRecord::ConfigsChanged(changed) = record else {
-        return false;
-    };
-    let is_on = |config: &ConfigRecord| {
-        config
-            .value
-            .as_deref()
-            .is_some_and(|on| on.trim().eq_ignore_ascii_case("true"))
-    };
-    changed
-        .configs
-        .iter()
-        .any(|config| config.name == SAFE_DEFAULTS && is_on(config))
 }
 
 impl NewLog<'_> {

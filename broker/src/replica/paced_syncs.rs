@@ -1,9 +1,10 @@
-//! Begins the syncs that sinks, queries and share groups wait for (`durability`), at a bounded rate in each log directory.
-//! Beyond that rate, they get more records with each sync, and do not exhaust the disk.
+//! Begins syncs at a bounded rate in each log directory. Beyond that rate, more records share each sync, and the disk is not exhausted.
+//!
+//! These are the syncs of records that no client waits for (`commit_syncs`), and those that sinks, queries and share groups need
+//! of replicated records (`durability`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use klamm_protocol::standby;
 use klamm_storage::LogKey;
 
 use crate::IoQueueId;
@@ -23,7 +24,7 @@ const BURST_MS: u64 = 1_000;
 
 /// The queues of all log directories.
 #[derive(Default)]
-pub(super) struct ReaderSyncs(BTreeMap<IoQueueId, AwaitedLogs>);
+pub(super) struct PacedSyncs(BTreeMap<IoQueueId, AwaitedLogs>);
 
 #[derive(Default)]
 struct AwaitedLogs {
@@ -33,8 +34,8 @@ struct AwaitedLogs {
     spent_until_us: u64,
 }
 
-impl ReaderSyncs {
-    /// Queues a log whose sync a reader waits for, unless it is queued already.
+impl PacedSyncs {
+    /// Queues a log, unless it is queued already.
     pub(crate) fn push(&mut self, io_queue: IoQueueId, key: LogKey) {
         let logs = self.0.entry(io_queue).or_default();
         if logs.keys.insert(key) {
@@ -58,16 +59,12 @@ impl AwaitedLogs {
 impl ReplicaShard {
     /// Whether a client's Fetch waits until its records are synced, so that no other record can get their offsets.
     #[inline]
-    pub(crate) fn reads_synced(&self, cx: &Context, caller: &Caller, key: LogKey) -> bool {
-        match caller.client_id.as_deref() {
-            // A standby reads all partitions, and notices a loss itself. But its link has to stop then, so it waits for
-            // syncs where records may be on only one node.
-            Some(id) if standby::is_link_id(id) => self
-                .replica(&key)
-                .is_ok_and(|partition| partition.syncs_confirmed(cx)),
-            Some(id) => cx.config.syncs.is_enabled && SYNCED_READERS.contains(&id),
-            None => false,
-        }
+    pub(crate) fn reads_synced(cx: &Context, caller: &Caller) -> bool {
+        cx.config.syncs.is_enabled
+            && caller
+                .client_id
+                .as_deref()
+                .is_some_and(|id| SYNCED_READERS.contains(&id))
     }
 
     /// Asks for a sync unless the records below `end` are on the disk. Returns the level to wait for, if any.
@@ -85,16 +82,18 @@ impl ReplicaShard {
 
 impl Replicas {
     /// Begins the syncs that the rate allows.
-    pub(super) fn begin_reader_syncs(&mut self, cx: &mut Context) {
+    pub(super) fn begin_paced_syncs(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
-        for logs in self.reader_syncs.0.values_mut() {
+        for logs in self.paced_syncs.0.values_mut() {
             while logs.next_sync_ms() <= now_ms
                 && let Some(key) = logs.order.pop_front()
             {
                 logs.keys.remove(&key);
-                if let Ok(partition) = self.partitions.online_mut(&key)
-                    && partition.is_sync_awaited()
-                {
+                let Ok(partition) = self.partitions.online_mut(&key) else {
+                    continue;
+                };
+                partition.has_paced_sync = false;
+                if partition.is_sync_awaited() {
                     partition
                         .log
                         .flush_to(partition.sync_awaited_end, cx.io_queue(partition.io_queue));

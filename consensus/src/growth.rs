@@ -1,0 +1,66 @@
+//! The topics that get more replicas when the cluster grows, and what brokers report for that. `controller/growth` adds the replicas.
+//!
+//! A topic *follows the cluster* if it was created without a chosen replication factor, or holds the state of one of the platform's parts. It
+//! does so until it has three replicas. A user's topic also stops once somebody lowers its factor, or cancels an addition.
+
+use klamm_storage::LogKey;
+
+use crate::controller::SAFE_REPLICAS;
+use crate::image::{MetadataImage, PartitionState, Topic};
+use crate::partition_index::target_replicas;
+use crate::state_topics::is_topic_of_a_part;
+
+/// The most partitions of one leader that get replicas at a time.
+pub const GROWING_PARTITIONS_MAX: usize = 200;
+
+/// What the controller has to know of a broker in order to add replicas only where they fit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GrowthReport {
+    /// The bytes that further replicas may take on this broker.
+    pub room_bytes: u64,
+    /// Some of the [growing partitions](MetadataImage::growing_partitions) that it leads, each with the bytes of its log.
+    pub partitions: Vec<(LogKey, u64)>,
+}
+
+impl MetadataImage {
+    /// The partitions of topics that follow the cluster, and that have fewer replicas than its brokers allow. Replicas that are being
+    /// added do not count yet.
+    pub fn growing_partitions(&self) -> impl Iterator<Item = (LogKey, &PartitionState)> {
+        let factor = self.default_replication_factor();
+        let topics = self.following.iter().filter_map(|id| self.topic(*id));
+        let partitions = topics.flat_map(|topic| {
+            let topic_id = topic.id;
+            (0..)
+                .map(move |partition| LogKey { topic_id, partition })
+                .zip(&topic.partitions)
+        });
+        partitions.filter(move |(_, partition)| settled_replicas(partition) < factor)
+    }
+
+    /// Notes whether a new or changed topic follows the cluster. `has_no_chosen_factor` concerns only users' topics.
+    pub(crate) fn review_following(&mut self, topic: &Topic, has_no_chosen_factor: bool) {
+        let lacks_replicas =
+            || (topic.partitions.iter()).any(|partition| settled_replicas(partition) < SAFE_REPLICAS);
+        if (has_no_chosen_factor || is_topic_of_a_part(&topic.name)) && lacks_replicas() {
+            self.following.insert_mut(topic.id);
+        } else {
+            self.following.remove_mut(&topic.id);
+        }
+    }
+
+    /// Like [`MetadataImage::review_following`], after a change of the partitions at these positions.
+    pub(crate) fn on_replicas_changed(&mut self, before: &Topic, after: &Topic, positions: &[usize]) {
+        let mut changes = positions
+            .iter()
+            .map(|at| (&before.partitions[*at], &after.partitions[*at]));
+        let is_lowered =
+            (changes.clone()).any(|(old, new)| target_replicas(new).len() < target_replicas(old).len());
+        if is_lowered || changes.any(|(old, new)| settled_replicas(old) != settled_replicas(new)) {
+            self.review_following(after, self.following.contains(&after.id) && !is_lowered);
+        }
+    }
+}
+
+fn settled_replicas(partition: &PartitionState) -> usize {
+    partition.replicas.len().saturating_sub(partition.adding().len())
+}
