@@ -279,6 +279,23 @@ fn what_belongs_to_another_owner_is_left_alone_with_advice() {
 }
 
 #[test]
+fn one_of_several_brokers_that_name_zookeeper_forms_no_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let environment = [
+        ("KAFKA_LISTENERS", "PLAINTEXT://127.0.0.1:0"),
+        ("KAFKA_ZOOKEEPER_CONNECT", "localhost:1"),
+        ("KAFKA_BROKER_ID", "1"),
+        ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "3"),
+    ];
+    let reported = refusal(dir.path(), &[], &environment);
+    assert!(
+        reported.contains("KAFKA_ZOOKEEPER_CONNECT") && reported.contains("controller.quorum.voters"),
+        "{reported}"
+    );
+    assert!(!dir.path().join("klamm-data").exists());
+}
+
+#[test]
 fn what_is_logged_can_be_chosen_for_a_module_and_a_wrong_choice_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let reported = refusal(dir.path(), &[], &[("KLAMM_LOG", "info,klamm_storage=everything")]);

@@ -122,10 +122,13 @@ pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<Lo
         .config
         .renew_from_providers(provided.declared, provided.written);
     loaded.warnings.extend(bitnami.warnings.into_iter().chain(kept));
-    loaded.warnings.extend(settings::zookeeper::warning(&assignments));
+    let has_data = settings::has_data(&assignments);
+    loaded
+        .warnings
+        .extend(settings::zookeeper::check(&assignments, has_data)?);
     // As in Bitnami's image, the id of existing data wins over its variable.
     let new_id = bitnami.cluster_id.or(container.new_cluster_id.clone());
-    let new_id = new_id.filter(|_| !settings::has_data(&assignments));
+    let new_id = new_id.filter(|_| !has_data);
     loaded.config.cluster_id = container.cluster_id.clone().or(new_id);
     Ok(loaded)
 }

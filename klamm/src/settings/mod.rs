@@ -1,7 +1,7 @@
 //! The sources of settings: file, environment and command line, in this order.
 //!
-//! `bitnami` has the variables of Bitnami's image, and `data` checks that they hide no data. `zookeeper` warns if the
-//! settings rely on ZooKeeper to find other brokers.
+//! `bitnami` has the variables of Bitnami's image, and `data` checks that they hide no data. `zookeeper` refuses
+//! settings that rely on ZooKeeper to find other brokers.
 
 pub(crate) mod bitnami;
 mod data;
