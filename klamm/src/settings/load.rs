@@ -1,6 +1,6 @@
 //! Gathers the broker's settings from the file, the environment and the command line.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use klamm_broker::config::{self, Assignment, LoadedConfig, Origin};
 
@@ -122,6 +122,8 @@ pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<Lo
         .config
         .renew_from_providers(provided.declared, provided.written);
     loaded.warnings.extend(bitnami.warnings.into_iter().chain(kept));
+    let etc = Path::new(settings::volumes::SYSTEM_SETTINGS);
+    settings::volumes::check(etc, &loaded.config.metadata_log_dir, &loaded.config.log_dirs)?;
     let has_data = settings::has_data(&assignments);
     loaded
         .warnings

@@ -1,13 +1,14 @@
 //! The sources of settings: file, environment and command line, in this order.
 //!
 //! `bitnami` has the variables of Bitnami's image, and `data` checks that they hide no data. `zookeeper` refuses
-//! settings that rely on ZooKeeper to find other brokers.
+//! settings that rely on ZooKeeper to find other brokers, and `volumes` refuses directories whose volume is not mounted.
 
 pub(crate) mod bitnami;
 mod data;
 pub(crate) mod load;
 mod names;
 pub(crate) mod providers;
+pub(crate) mod volumes;
 pub(crate) mod zookeeper;
 
 use std::path::Path;
