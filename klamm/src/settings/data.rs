@@ -47,7 +47,7 @@ pub(crate) fn keep_data(assignments: &mut Vec<Assignment>) -> Result<Vec<String>
     };
     let is_alone = value(assignments, "controller.quorum.voters").is_none_or(|voters| !voters.contains(','))
         && value(assignments, "process.roles").is_none_or(|roles| roles.contains(','));
-    let stored = DataDirectories::of(assignments).node_id();
+    let stored = owner_of(&DataDirectories::of(assignments).metadata);
     if let Some(stored) =
         stored.filter(|stored| is_alone && stored == id(&plain) && stored != id(assignments))
     {
@@ -66,6 +66,25 @@ pub(crate) fn has_data(assignments: &[Assignment]) -> bool {
         .logs
         .iter()
         .any(|dir| is_used(dir))
+}
+
+/// Lets a single broker keep its directory when it becomes `node` of a cluster. `of_cluster` has the settings of `--cluster`.
+pub(crate) fn keep_single_directory(of_cluster: &mut [Assignment], node: usize) {
+    for set in of_cluster.iter_mut().filter(|set| set.name == "log.dirs") {
+        let numbered = Path::new(&set.value);
+        let of_single = numbered.with_file_name("klamm-data");
+        if !is_used(numbered) && owner_of(&of_single) == Some(node.to_string()) {
+            set.value = of_single.display().to_string();
+        }
+    }
+}
+
+/// The node that the metadata in this directory belongs to, if Klamm has written it.
+fn owner_of(dir: &Path) -> Option<String> {
+    dir.join(METADATA_DIR).exists().then_some(())?;
+    let stored = properties::read(&dir.join(META_FILE)).ok()?;
+    let node_id = stored.into_iter().find(|property| property.name == "node.id")?;
+    Some(node_id.value)
 }
 
 fn is_used(dir: &Path) -> bool {
@@ -124,18 +143,6 @@ impl DataDirectories {
             .or(has_metadata.then_some(&self.metadata))
             .map(PathBuf::as_path)
     }
-
-    /// The node that the metadata belongs to, if Klamm has written it.
-    fn node_id(&self) -> Option<String> {
-        self.metadata.join(METADATA_DIR).exists().then_some(())?;
-        let stored = properties::read(&self.metadata.join(META_FILE)).ok()?;
-        Some(
-            stored
-                .into_iter()
-                .find(|property| property.name == "node.id")?
-                .value,
-        )
-    }
 }
 
 #[cfg(test)]
@@ -180,6 +187,24 @@ mod tests {
         assert_eq!(kept(), Ok((vec![in_file(&usual)], 3)));
         fill(&requested);
         assert!(kept().unwrap_err().contains("name the one that counts"));
+    }
+
+    #[test]
+    fn a_node_keeps_the_directory_that_it_had_as_a_single_broker() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = |name: &str| folder.path().join(name);
+        let chosen = || {
+            [1, 2].map(|node| {
+                let mut of_cluster = [in_file(&dir(&format!("klamm-data-{node}")))];
+                keep_single_directory(&mut of_cluster, node);
+                PathBuf::from(&of_cluster[0].value)
+            })
+        };
+        assert_eq!(chosen(), ["klamm-data-1", "klamm-data-2"].map(dir));
+        fill(&dir("klamm-data"));
+        assert_eq!(chosen(), ["klamm-data", "klamm-data-2"].map(dir));
+        fill(&dir("klamm-data-1"));
+        assert_eq!(chosen(), ["klamm-data-1", "klamm-data-2"].map(dir));
     }
 
     #[test]

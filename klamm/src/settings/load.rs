@@ -21,13 +21,18 @@ pub(crate) struct SettingsArgs {
     #[arg(long, value_name = "HOST:PORT,...", requires = "node")]
     cluster: Option<String>,
 
-    /// This broker's position in --cluster, starting at 1. Its data directory is ./klamm-data-NUMBER.
+    /// This broker's position in --cluster, starting at 1. Its data directory is ./klamm-data-NUMBER, or ./klamm-data
+    /// if only that has this node's data.
     #[arg(long, value_name = "NUMBER", requires = "cluster")]
     node: Option<usize>,
 
     /// Override a setting; may be repeated.
     #[arg(long = "override", value_name = "NAME=VALUE")]
     overrides: Vec<String>,
+
+    /// A restore needs an empty directory, so it leaves that of a single broker alone.
+    #[arg(skip)]
+    pub is_for_restore: bool,
 }
 
 impl SettingsArgs {
@@ -38,6 +43,7 @@ impl SettingsArgs {
             cluster: None,
             node: None,
             overrides: Vec::new(),
+            is_for_restore: false,
         }
     }
 
@@ -65,7 +71,10 @@ pub(crate) fn load(arguments: &SettingsArgs, container: &Container) -> Result<Lo
     )?;
     let file_or_environment = !assignments.is_empty();
     if let (Some(cluster), Some(node)) = (&arguments.cluster, arguments.node) {
-        let cluster = settings::from_cluster(cluster, node, container.is_own_image())?;
+        let mut cluster = settings::from_cluster(cluster, node, container.is_own_image())?;
+        if !arguments.is_for_restore {
+            settings::keep_single_directory(&mut cluster, node);
+        }
         let is_set = |set: &&Assignment| cluster.iter().any(|own| own.name == set.name);
         if let Some(set) = assignments.iter().find(is_set) {
             // Neither source may override the other: one has the addresses of the other nodes, and the other may
@@ -212,6 +221,7 @@ mod tests {
             cluster: None,
             node: None,
             overrides: Vec::new(),
+            is_for_restore: false,
         };
         let loaded = load(&arguments, &container).unwrap();
         assert_eq!(loaded.config.cluster_id.as_deref(), Some("any text"));
@@ -233,6 +243,7 @@ mod tests {
             cluster: Some("a:9092,b:9092,c:9092".to_owned()),
             node: Some(1),
             overrides: Vec::new(),
+            is_for_restore: false,
         };
         let refused = load(&arguments, &container).unwrap_err();
         assert!(

@@ -14,7 +14,7 @@ pub(crate) mod zookeeper;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) use data::{has_data, keep_data};
+pub(crate) use data::{has_data, keep_data, keep_single_directory};
 use klamm_broker::config::{Assignment, Origin, is_loopback};
 use klamm_support::properties;
 use klamm_support::properties::Property;

@@ -29,6 +29,7 @@ use crate::settings::load::{Container, load};
 /// Why nothing was restored.
 pub(crate) fn run(mut arguments: Restore) -> Result<(), String> {
     let container = Container::from_environment();
+    arguments.settings.is_for_restore = true;
     let config = load(&arguments.settings, &container)?.config;
     let url = arguments.from.as_deref().or(own_url(&config));
     let url = url.ok_or("name the bucket with --from URL")?.to_owned();
