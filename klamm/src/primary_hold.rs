@@ -97,7 +97,7 @@ impl PrimaryHold {
 async fn check_role(observer: Observer, options: Options, trust: &watch::Sender<Trust>) {
     let config = observer.standing().0;
     let short_outage_ms = config.values.find("klamm.standby.short.outage.ms").0;
-    let short_outage_ms = short_outage_ms.and_then(|value| value.trim().parse().ok());
+    let short_outage_ms = short_outage_ms.and_then(|value| value.parse().ok());
     let mut file = ConfirmedFile::new(&config.log_dirs[0]);
     let mut check = RoleCheck::new(short_outage_ms.unwrap_or(0), file.read().await);
     let mut changes = observer.changes();

@@ -2,12 +2,14 @@
 //!
 //! [`clock`] is the wall clock, and [`memory`] the budget of the platform's parts. [`text`], [`properties`] and [`providers`]
 //! read users' files, and [`time`] their times. [`Dial`] opens streams, with the keys that [`key_watcher`] follows and the
-//! proxy in [`outbound`]. [`web`] is the HTTP client, and [`oauth`] talks to identity providers.
+//! proxy in [`outbound`]. [`web`] is the HTTP client, and [`oauth`] talks to identity providers. [`java`] writes
+//! numbers as Kafka does.
 
 pub mod clock;
 mod dial;
 mod file;
 mod file_states;
+pub mod java;
 pub mod key_watcher;
 pub mod memory;
 pub mod oauth;

@@ -488,22 +488,10 @@ impl BrokerConfig {
         cluster: &BTreeMap<String, String>,
         own: &BTreeMap<String, String>,
     ) -> BrokerConfig {
-        let valid = |layer: &BTreeMap<String, String>| -> BTreeMap<String, String> {
-            let passes = |(name, value): &(&String, &String)| {
-                super::table::scoped_setting(name).is_some_and(|setting| {
-                    setting.dynamic != UpdateMode::ReadOnly && setting.check(value).is_ok()
-                })
-            };
-            layer
-                .iter()
-                .filter(passes)
-                .map(|(name, value)| (name.clone(), value.clone()))
-                .collect_map()
-        };
         let values = Values {
             fixed: self.values.fixed.clone(),
-            cluster: valid(cluster),
-            own: valid(own),
+            cluster: dynamic_layer(cluster),
+            own: dynamic_layer(own),
             providers: self.values.providers.clone(),
         };
         // If the new keys do not fit, a listener keeps the old ones.
@@ -535,21 +523,21 @@ impl BrokerConfig {
     /// # Errors
     /// One sentence for the client, if the settings contradict each other and did not before.
     pub(crate) fn check_own(&self, own: &BTreeMap<String, String>, changed: &[&str]) -> Result<(), String> {
-        let check = |own: BTreeMap<String, String>| {
+        let check = |own: &BTreeMap<String, String>| {
             let values = Values {
-                own,
+                own: dynamic_layer(own),
                 ..self.values.clone()
             };
             SecurityConfig::from_values(&values, &self.listeners, &self.cluster)
         };
-        let Err(error) = check(own.clone()) else {
+        let Err(error) = check(own) else {
             return Ok(());
         };
         let mut before = own.clone();
         for name in changed {
             before.remove(*name);
         }
-        match check(before) {
+        match check(&before) {
             Ok(_) => Err(format!("{}: {}", error.property, error.problem)),
             Err(_) => Ok(()),
         }
@@ -747,6 +735,16 @@ fn transactions(values: &Values) -> TransactionConfig {
         topic_segment_bytes: u32::try_from(values.int("transaction.state.log.segment.bytes"))
             .unwrap_or(u32::MAX),
     }
+}
+
+/// The settings from AlterConfigs that a running broker can use. Kafka and earlier releases have stored them as they were typed.
+fn dynamic_layer(stored: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let usable = |(name, value): (&String, &String)| {
+        let setting = super::table::scoped_setting(name)?;
+        let value = setting.normalize(value).ok()?;
+        (setting.dynamic != UpdateMode::ReadOnly).then(|| (name.clone(), value))
+    };
+    stored.iter().filter_map(usable).collect_map()
 }
 
 #[cfg(test)]

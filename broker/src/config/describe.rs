@@ -159,8 +159,7 @@ fn describe_overridden(
                 of_all.source = Source::BrokerDefault;
                 considered.insert(0, of_all);
             }
-            let own = overrides.get(setting.name);
-            let value = match own.filter(|value| setting.check(value).is_ok()) {
+            let value = match setting.value_in(overrides) {
                 Some(value) => {
                     let own = Synonym {
                         name: setting.name.to_owned(),
@@ -168,7 +167,7 @@ fn describe_overridden(
                         source,
                     };
                     considered.insert(0, own);
-                    Some(value.clone())
+                    Some(value)
                 }
                 None => inherited(setting, values).0,
             };

@@ -72,7 +72,7 @@ pub enum ShareReset {
 impl ShareReset {
     /// Reads `latest`, `earliest`, or `by_duration:` with a duration of ISO 8601, as in `by_duration:P1DT2H`.
     pub fn parse(text: &str) -> Option<ShareReset> {
-        match text.trim() {
+        match text {
             "latest" => Some(ShareReset::Latest),
             "earliest" => Some(ShareReset::Earliest),
             other => duration_ms(other.strip_prefix("by_duration:")?).map(ShareReset::Since),
@@ -164,11 +164,10 @@ pub(crate) struct DeadLetterRules {
 impl DeadLetterRules {
     /// The rules of a group whose own settings are `overrides`; `None` if it has no dead letters.
     pub(crate) fn resolve(overrides: &BTreeMap<String, String>) -> Option<DeadLetterRules> {
-        let text = |name: &str| overrides.get(name).map(|value| value.trim());
-        let topic = text(DEAD_LETTER_TOPIC).filter(|topic| !topic.is_empty())?;
+        let topic = own_value(overrides, DEAD_LETTER_TOPIC).filter(|topic| !topic.is_empty())?;
         Some(DeadLetterRules {
-            topic: topic.to_owned(),
-            copies: text(DEAD_LETTER_COPIES) == Some("true"),
+            topic,
+            copies: own_value(overrides, DEAD_LETTER_COPIES).is_some_and(|value| value == "true"),
         })
     }
 }
@@ -182,16 +181,16 @@ impl ShareRules {
     /// The rules of a group whose own settings are `overrides`.
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> ShareRules {
         let number = |name: &str| number(name, values, overrides);
-        let text = |name: &str| overrides.get(name).map(|value| value.trim());
+        let text = |name: &str| own_value(overrides, name);
         let is = |name, word| text(name).is_some_and(|value| value.eq_ignore_ascii_case(word));
         ShareRules {
             lock_ms: u64::try_from(number("share.record.lock.duration.ms")).unwrap_or(0),
             deliveries_max: i16::try_from(number("share.delivery.count.limit")).unwrap_or(i16::MAX),
             records_max: i64::from(number("share.partition.max.record.locks")),
-            renews: text("share.renew.acknowledge.enable") != Some("false"),
-            reads_committed: text("share.isolation.level") == Some("read_committed"),
+            renews: !is("share.renew.acknowledge.enable", "false"),
+            reads_committed: is("share.isolation.level", "read_committed"),
             reset: text("share.auto.offset.reset")
-                .and_then(ShareReset::parse)
+                .and_then(|reset| ShareReset::parse(&reset))
                 .unwrap_or(ShareReset::Latest),
             has_dead_letters: DeadLetterRules::resolve(overrides).is_some(),
             holds: ShareHolds {
@@ -202,9 +201,13 @@ impl ShareRules {
     }
 }
 
+fn own_value(overrides: &BTreeMap<String, String>, name: &str) -> Option<String> {
+    table::group_setting(name)?.value_in(overrides)
+}
+
 /// A numeric setting of a group. If the broker's bounds have changed since it was set, it is clamped to them.
 fn number(name: &str, values: &Values, overrides: &BTreeMap<String, String>) -> i32 {
-    let own = overrides.get(name).and_then(|value| value.trim().parse().ok());
+    let own = own_value(overrides, name).and_then(|value| value.parse().ok());
     let (low, high) = bounds(values, name);
     own.map_or_else(
         || values.int(&format!("group.{name}")),
@@ -231,24 +234,20 @@ fn bounds(values: &Values, name: &str) -> (i32, i32) {
 pub fn check_group_configs(values: &Values, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, value) in overrides {
         let setting = table::group_setting(name).ok_or_else(|| SettingScope::Group.refusal(name))?;
-        check_value(setting, value)?;
-        if name == "share.auto.offset.reset" && ShareReset::parse(value).is_none() {
+        let value = check_value(setting, value)?;
+        if name == "share.auto.offset.reset" && ShareReset::parse(&value).is_none() {
             return Err(format!(
                 "{name} cannot be {value}; allowed: latest, earliest, by_duration:PnDTnHnMnS"
             ));
         }
         if name == DEAD_LETTER_TOPIC {
-            check_dead_letter_topic(values, value.trim())?;
+            check_dead_letter_topic(values, &value)?;
         }
         if setting.broker_names.is_empty() {
             continue;
         }
         let (low, high) = bounds(values, name);
-        if !value
-            .trim()
-            .parse()
-            .is_ok_and(|value| (low..=high).contains(&value))
-        {
+        if !value.parse().is_ok_and(|value| (low..=high).contains(&value)) {
             return Err(format!(
                 "{name} cannot be {value}: this broker allows a group {low} to {high}"
             ));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::broker_config::BrokerConfig;
 use super::features::{FIRST_LEVELS, first_levels};
 use super::hints::{self, SettingScope};
-use super::setting::{Setting, Support, UpdateMode, split_list};
+use super::setting::{Support, UpdateMode};
 use super::table;
 use super::unknown;
 use super::values::{Assignment, Origin, Values};
@@ -55,11 +55,11 @@ pub fn load(assignments: &[Assignment], hostname: Option<&str>) -> Result<Loaded
             .is_some_and(|last| std::ptr::eq(*last, *assignment))
     }) {
         match check_property(assignment) {
-            PropertyCheck::Keep => {
-                fixed.insert(assignment.name.clone(), assignment.value.trim().to_owned());
+            PropertyCheck::Keep(value) => {
+                fixed.insert(assignment.name.clone(), value);
             }
-            PropertyCheck::KeepWithNotice(notice) => {
-                fixed.insert(assignment.name.clone(), assignment.value.trim().to_owned());
+            PropertyCheck::KeepWithNotice { value, notice } => {
+                fixed.insert(assignment.name.clone(), value);
                 notices.push(notice);
             }
             PropertyCheck::DropWithWarning(warning) => warnings.push(warning),
@@ -120,8 +120,8 @@ pub fn load(assignments: &[Assignment], hostname: Option<&str>) -> Result<Loaded
 }
 
 enum PropertyCheck {
-    Keep,
-    KeepWithNotice(String),
+    Keep(String),
+    KeepWithNotice { value: String, notice: String },
     DropWithWarning(String),
     Invalid(String),
 }
@@ -139,38 +139,30 @@ fn check_property(assignment: &Assignment) -> PropertyCheck {
     if matches!(assignment.origin, Origin::Environment(_)) && value.contains(char::REPLACEMENT_CHARACTER) {
         return PropertyCheck::Invalid("its value is not UTF-8".to_owned());
     }
-    if let Err(invalid) = setting.check(value) {
-        let shown = if setting.is_sensitive() {
-            "the value"
-        } else {
-            value
-        };
-        return PropertyCheck::Invalid(format!("{shown} is not a value of it; {invalid}"));
-    }
-    let is_default = setting
-        .default
-        .is_some_and(|default| same(setting, default, value));
-    match setting.support {
-        Support::Served => PropertyCheck::Keep,
-        // This setting works for a single listener, though not for all of them.
-        _ if setting.name == "sasl.jaas.config" && name != setting.name => PropertyCheck::Keep,
-        _ if is_default => PropertyCheck::Keep,
-        Support::Inert(why) => {
-            PropertyCheck::KeepWithNotice(format!("{name} is set, but it changes nothing: {why}"))
+    let value = match setting.normalize(value) {
+        Ok(value) => value,
+        Err(invalid) => {
+            let shown = if setting.is_sensitive() {
+                "the value"
+            } else {
+                value
+            };
+            return PropertyCheck::Invalid(format!("{shown} is not a value of it; {invalid}"));
         }
+    };
+    let is_default = setting.default == Some(value.as_str());
+    match setting.support {
+        Support::Served => PropertyCheck::Keep(value),
+        // This setting works for a single listener, though not for all of them.
+        _ if setting.name == "sasl.jaas.config" && name != setting.name => PropertyCheck::Keep(value),
+        _ if is_default => PropertyCheck::Keep(value),
+        Support::Inert(why) => PropertyCheck::KeepWithNotice {
+            value,
+            notice: format!("{name} is set, but it changes nothing: {why}"),
+        },
         Support::Refused(why) => {
             PropertyCheck::Invalid(format!("{why}. Remove the line to start without it"))
         }
-    }
-}
-
-/// Whether two texts mean the same value.
-fn same(setting: &Setting, left: &str, right: &str) -> bool {
-    match setting.kind {
-        super::setting::SettingType::List => split_list(left).eq(split_list(right)),
-        super::setting::SettingType::Boolean => left.eq_ignore_ascii_case(right),
-        super::setting::SettingType::Double => left.parse::<f64>().ok() == right.parse::<f64>().ok(),
-        _ => left == right,
     }
 }
 

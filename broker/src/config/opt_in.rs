@@ -51,6 +51,6 @@ impl Values {
 
     /// The value that an operator has given a setting; `None` if it has only its default, or cannot be parsed.
     fn parsed_if_set<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
-        self.set(name)?.0.trim().parse().ok()
+        self.set(name)?.0.parse().ok()
     }
 }

@@ -538,7 +538,7 @@ impl ListenerScope<'_> {
         let names = of_mechanism.into_iter().chain([of_listener]);
         names
             .filter_map(|name| self.values.set(&name))
-            .map(|(value, _)| value.trim())
+            .map(|(value, _)| value)
             .next()
     }
 
@@ -571,10 +571,7 @@ impl ListenerScope<'_> {
             );
             return Err(error("ssl.truststore.location", problem));
         }
-        let is_true = |name| {
-            self.text(name)
-                .is_some_and(|value| value.eq_ignore_ascii_case("true"))
-        };
+        let is_true = |name| self.text(name).is_some_and(|value| value == "true");
         Ok(TlsConfig {
             key: self.key()?,
             key_password: self.secret("ssl.key.password"),

@@ -1,6 +1,9 @@
 //! One row of the table of settings: the name of a property, its allowed values, and its effect.
 
+use std::collections::BTreeMap;
 use std::fmt;
+
+use klamm_support::java::java_double;
 
 /// Most bytes of a number, a boolean or a list of known words. Zeros and spaces could make them 32 KiB long, and a
 /// broker reads its settings again for each topic that inherits them.
@@ -328,6 +331,31 @@ impl Setting {
         }
     }
 
+    /// Checks a value, and returns it in the one form that is stored, read and described: `-1` for ` -01`, `true` for `TRUE`,
+    /// `0.0` for the decimal number `0`, and `a,b` for `a, b` (Kafka: `ConfigDef.parseType` and `convertToString`).
+    ///
+    /// # Errors
+    /// Those of [`Setting::check`].
+    pub fn normalize(&self, value: &str) -> Result<String, InvalidValue> {
+        self.check(value)?;
+        let value = value.trim();
+        Ok(match self.kind {
+            SettingType::Boolean => value.to_ascii_lowercase(),
+            SettingType::Int | SettingType::Short | SettingType::Long => {
+                value.parse::<i64>().expect("it was checked").to_string()
+            }
+            SettingType::Double => java_double(value.parse().expect("it was checked")),
+            SettingType::List => Vec::from_iter(split_list(value)).join(","),
+            SettingType::String | SettingType::Class | SettingType::Password => value.to_owned(),
+        })
+    }
+
+    /// The value among the stored settings of a topic, a group or client metrics; `None` if it is missing or invalid. Kafka and
+    /// earlier releases have stored values as they were typed.
+    pub(super) fn value_in(&self, stored: &BTreeMap<String, String>) -> Option<String> {
+        self.normalize(stored.get(self.name)?).ok()
+    }
+
     fn whole_fits(&self, value: &str) -> bool {
         let Ok(number) = value.parse::<i64>() else {
             return false;
@@ -455,6 +483,25 @@ mod tests {
         assert!(boolean("b", "true").check(&padded(" ", "true")).is_err());
         assert!(list("l", "a").words(&["a"]).check(&padded("a,", "a")).is_err());
         assert_eq!(list("l", "a").check(&padded("a,", "a")), Ok(()));
+    }
+
+    #[test]
+    fn a_value_is_normalized_as_kafka_describes_it() {
+        for (setting, typed, normal) in [
+            (long("a", "1"), "-1 ", "-1"),
+            (int("a", "1"), "+007", "7"),
+            (boolean("a", "true"), " FALSE", "false"),
+            (double("a", "0.5"), "0", "0.0"),
+            (double("a", "0.5"), ".50", "0.5"),
+            (double("a", "0.5"), "0.0001", "1.0E-4"),
+            (double("a", "0.5"), "1e999", "Infinity"),
+            (list("a", ""), " compact , delete", "compact,delete"),
+            (string("a", ""), " 01, TRUE\n", "01, TRUE"),
+        ] {
+            assert_eq!(setting.normalize(typed).as_deref(), Ok(normal));
+            assert_eq!(setting.normalize(normal).as_deref(), Ok(normal));
+        }
+        assert!(long("a", "1").normalize("1 0").is_err());
     }
 
     #[test]

@@ -76,7 +76,7 @@ const LIMITS: [[&str; 3]; 2] = [
 type SettingLookup<'a> = &'a dyn Fn(&str) -> String;
 
 fn is_on(text: SettingLookup<'_>, name: &str) -> bool {
-    text(name).eq_ignore_ascii_case("true")
+    text(name) == "true"
 }
 
 /// The three limits of a row of [`LIMITS`]. A value of -2 or -1 inherits the previous limit of the row.

@@ -63,7 +63,7 @@ impl ReplicaSet {
             let (partition, broker) = item.split_once(':')?;
             Some((partition.parse().ok()?, broker.parse().ok()?))
         };
-        match value.trim() {
+        match value {
             "" => ReplicaSet::Nothing,
             "*" => ReplicaSet::All,
             list => ReplicaSet::Only(split_list(list).filter_map(replica).collect()),
@@ -229,7 +229,7 @@ impl TopicConfig {
 
 /// A fraction between 0 and 1 in whole percent. The table has checked it.
 fn percent(share: &str) -> u8 {
-    let share: f64 = share.trim().parse().unwrap_or(0.5);
+    let share: f64 = share.parse().unwrap_or(0.5);
     (share.clamp(0.0, 1.0) * 100.0).round() as u8
 }
 
@@ -240,9 +240,9 @@ fn percent(share: &str) -> u8 {
 pub fn check_topic_configs(values: &Values, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, value) in overrides {
         let setting = table::topic_setting(name).ok_or_else(|| SettingScope::Topic.refusal(name))?;
-        check_value(setting, value)?;
+        let value = check_value(setting, value)?;
         if let Support::Refused(why) = setting.support
-            && setting.default != Some(value.trim())
+            && setting.default != Some(value.as_str())
         {
             return Err(format!("{name} cannot be {value}: {why}"));
         }
@@ -254,18 +254,18 @@ pub fn check_topic_configs(values: &Values, overrides: &BTreeMap<String, String>
     TopicTier::check(&|name| view.text(name))
 }
 
-/// Checks a value against its row of the table.
+/// Checks a value against its row of the table, and returns it normalized.
 ///
 /// # Errors
 /// One sentence that names the setting, its value, and what is allowed.
-pub(super) fn check_value(setting: &Setting, value: &str) -> Result<(), String> {
+pub(super) fn check_value(setting: &Setting, value: &str) -> Result<String, String> {
     let describe = |invalid: InvalidValue| {
         format!(
             "Invalid value {value} for configuration {}: {invalid}",
             setting.name
         )
     };
-    setting.check(value).map_err(describe)
+    setting.normalize(value).map_err(describe)
 }
 
 /// The value that a topic inherits for a setting, and its layer.
@@ -295,9 +295,9 @@ fn in_topic_units(broker_name: &str, value: &str) -> String {
     } else if broker_name == "log.retention.ms" {
         1
     } else {
-        return value.trim().to_owned();
+        return value.to_owned();
     };
-    match value.trim().parse::<i64>() {
+    match value.parse::<i64>() {
         Ok(number) if number < 0 => "-1".to_owned(),
         Ok(number) => number.saturating_mul(factor).to_string(),
         Err(_) => value.to_owned(),
@@ -312,17 +312,14 @@ struct TopicValues<'a> {
 impl TopicValues<'_> {
     fn text(&self, name: &str) -> String {
         let setting = table::topic_setting(name).expect("the table has every setting that the code reads");
-        if let Some(value) = self.overrides.get(name)
-            && setting.check(value).is_ok()
-        {
-            return value.trim().to_owned();
-        }
-        inherited(setting, self.values).0.unwrap_or_default()
+        let own = setting.value_in(self.overrides);
+        own.or_else(|| inherited(setting, self.values).0)
+            .unwrap_or_default()
     }
 
     /// The subjects of schemas, if `validation` is on.
     fn schemas(&self, validation: &str, names: &str) -> Option<SubjectNames> {
-        let is_on = self.text(validation).eq_ignore_ascii_case("true");
+        let is_on = self.text(validation) == "true";
         is_on.then(|| match self.text(names).rsplit('.').next() {
             Some("RecordNameStrategy") => SubjectNames::Record,
             Some("TopicRecordNameStrategy") => SubjectNames::TopicAndRecord,

@@ -15,7 +15,7 @@ pub struct TraceConfig {
 
 impl TraceConfig {
     pub(super) fn read(values: &Values) -> TraceConfig {
-        let text = |name| values.text(name).map(str::trim).filter(|text| !text.is_empty());
+        let text = |name| values.text(name).filter(|text| !text.is_empty());
         let ratio = text("klamm.traces.ratio").and_then(|ratio| ratio.parse().ok());
         TraceConfig {
             endpoint: text("klamm.traces.endpoint").map(str::to_owned),

@@ -93,7 +93,7 @@ pub(crate) fn invalid_settings(
     layer.iter().filter_map(invalid_setting).collect()
 }
 
-/// The broker's settings in layers. Every value has passed its setting's check.
+/// The broker's settings in layers. Every value is checked and [normalized](Setting::normalize).
 #[derive(Clone, Debug, Default)]
 pub struct Values {
     pub(super) fixed: Arc<BTreeMap<String, String>>,
@@ -143,7 +143,7 @@ impl Values {
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.find(name).0.map(str::trim)
+        self.find(name).0
     }
 
     pub(super) fn long(&self, name: &str) -> i64 {

@@ -2,7 +2,7 @@
 
 use klamm_consensus::image::Configs;
 use klamm_consensus::{ApiError, ConfigResource, ConfigRules, MIRROR_SOURCE};
-use klamm_protocol::{CollectMap, ErrorCode};
+use klamm_protocol::{CollectMap, ErrorCode, Str};
 
 use crate::config::features::Feature;
 use crate::config::setting::{Setting, SettingType};
@@ -42,6 +42,11 @@ fn setting(resource: &ConfigResource, name: &str) -> Option<&'static Setting> {
 impl ConfigRules for SettingRules {
     fn is_list(&self, resource: &ConfigResource, name: &str) -> bool {
         setting(resource, name).is_some_and(|setting| setting.kind == SettingType::List)
+    }
+
+    fn normalize(&self, resource: &ConfigResource, name: &str, value: &Str) -> Str {
+        let normalized = setting(resource, name).and_then(|setting| setting.normalize(value).ok());
+        normalized.map_or_else(|| value.detached(), Str::from)
     }
 
     fn is_managed(&self, resource: &ConfigResource, name: &str) -> bool {

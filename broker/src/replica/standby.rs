@@ -17,7 +17,7 @@ const FREE_PARTS: u64 = 10;
 /// Whether a topic belongs to this cluster alone, so that no link copies it.
 pub(crate) fn is_local_topic(cx: &Context, name: &str) -> bool {
     let audit_topic = cx.config.values.find("klamm.audit.topic").0;
-    name.starts_with("__") || audit_topic.is_some_and(|topic| topic.trim() == name)
+    name.starts_with("__") || audit_topic.is_some_and(|topic| topic == name)
 }
 
 /// How long compaction spares new records, so that the link of a standby reads them first.

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_consensus::BootstrapMetadata;
 use klamm_consensus::record::{ConfigRecord, ConfigsChanged};
+use klamm_consensus::{BootstrapMetadata, ConfigResource};
 use klamm_protocol::ErrorCode;
+use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -22,6 +23,8 @@ use crate::coordinator::group::GroupCoordinatorConfig;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
 
 /// Values that a setting accepts, and others just beyond its bounds.
 fn values_around(setting: &Setting) -> BTreeSet<String> {
@@ -245,25 +248,24 @@ fn an_invalid_stored_value_is_reported_and_the_default_applies() {
     );
 }
 
-#[test]
-fn a_broker_starts_with_a_stored_value_that_an_older_one_has_accepted() {
+/// A node with the topic `t`, whose metadata has these values without any check. Each has the type and the name of its
+/// resource, and the name of its setting.
+fn with_stored(values: &[(i8, &str, &str, &str)]) -> Harness {
     let mut node = Harness::new(&[]);
     node.create_topic("t", 1, &[]);
     let image = node.state_machines.node.image().clone();
-    let stored = |resource_type, resource: &str, name: &str| ConfigsChanged {
-        resource_type,
-        resource_name: resource.into(),
-        configs: vec![ConfigRecord {
-            name: name.into(),
-            value: Some("-1".into()),
-        }],
-    };
-    let invalid = [
-        stored(BROKER, "", "log.roll.ms"),
-        stored(TOPIC, "t", "segment.ms"),
-    ];
+    let stored = values
+        .iter()
+        .map(|&(resource_type, resource, name, value)| ConfigsChanged {
+            resource_type,
+            resource_name: resource.into(),
+            configs: vec![ConfigRecord {
+                name: name.into(),
+                value: Some(value.into()),
+            }],
+        });
     // The first record forms the cluster.
-    let records = image.records().skip(1).chain(invalid.map(Into::into));
+    let records = image.records().skip(1).chain(stored.map(Into::into));
     let beginning = BootstrapMetadata {
         node_id: image.voters[0].node_id,
         directory_id: image.voters[0].directory_id,
@@ -276,7 +278,84 @@ fn a_broker_starts_with_a_stored_value_that_an_older_one_has_accepted() {
     let path = std::path::Path::new("/a/klamm-metadata");
     node.fs.remove_dir_all(path).unwrap();
     beginning.write(&*node.fs, path).unwrap();
-    let mut node = node.restart();
+    node.restart()
+}
+
+fn described(node: &mut Harness, resource_type: i8, resource: &str, name: &str) -> String {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type,
+            resource_name: resource.into(),
+            configuration_keys: Some(vec![name.into()]),
+        }],
+        ..Default::default()
+    };
+    let response = expect_response!(DescribeConfigs, node.call(4, &request));
+    response.results[0].configs[0]
+        .value
+        .as_deref()
+        .unwrap()
+        .to_owned()
+}
+
+/// The type and the name of a resource, a setting, a value as it is typed, and that value as Kafka describes it.
+const TYPED: [(i8, &str, &str, &str, &str); 8] = [
+    (TOPIC, "t", "retention.ms", "-1 ", "-1"),
+    (TOPIC, "t", "cleanup.policy", "compact, delete", "compact,delete"),
+    (TOPIC, "t", "unclean.leader.election.enable", "TRUE", "true"),
+    (TOPIC, "t", "min.cleanable.dirty.ratio", "1", "1.0"),
+    (BROKER, "", "log.retention.bytes", " +01000", "1000"),
+    (BROKER, "1", "message.max.bytes", "5000\n", "5000"),
+    (GROUP, "g", "share.renew.acknowledge.enable", "False", "false"),
+    (CLIENT_METRICS, "m", "metrics", "a. , b.", "a.,b."),
+];
+
+#[test]
+fn a_setting_is_stored_and_described_as_it_is_parsed() {
+    let stored = |node: &Harness, kind, resource: &str, name: &str| {
+        let resource = ConfigResource::from_parts(kind, &resource.into()).unwrap();
+        let configs = node.state_machines.node.image().configs(&resource).unwrap();
+        configs.get(name).unwrap().to_string()
+    };
+    let mut node = Harness::new(&[("auto.create.topics.enable", "FALSE ")]);
+    assert_eq!(
+        described(&mut node, BROKER, "1", "auto.create.topics.enable"),
+        "false"
+    );
+    node.create_topic("t", 1, &[("segment.ms", " 060000")]);
+    assert_eq!(stored(&node, TOPIC, "t", "segment.ms"), "60000");
+    for (kind, resource, name, typed, parsed) in TYPED {
+        assert_eq!(
+            alter(&mut node, kind, resource, name, Some(typed)),
+            ErrorCode::NONE
+        );
+        assert_eq!(stored(&node, kind, resource, name), parsed);
+        assert_eq!(described(&mut node, kind, resource, name), parsed);
+    }
+}
+
+#[test]
+fn a_setting_that_was_stored_as_it_was_typed_is_described_and_read_as_it_is_parsed() {
+    let mut node = with_stored(&TYPED.map(|(kind, resource, name, typed, _)| (kind, resource, name, typed)));
+    for (kind, resource, name, _, parsed) in TYPED {
+        assert_eq!(described(&mut node, kind, resource, name), parsed);
+    }
+    assert_eq!(described(&mut node, TOPIC, "t", "retention.bytes"), "1000");
+    let config = BrokerConfig::default();
+    assert!(
+        config
+            .topic(&one("unclean.leader.election.enable", "TRUE"))
+            .allows_unclean
+    );
+    assert!(!ShareRules::resolve(&config.values, &one("share.renew.acknowledge.enable", "False")).renews);
+}
+
+#[test]
+fn a_broker_starts_with_a_stored_value_that_an_older_one_has_accepted() {
+    let mut node = with_stored(&[
+        (BROKER, "", "log.roll.ms", "-1"),
+        (TOPIC, "t", "segment.ms", "-1"),
+    ]);
     assert!(
         node.state_machines
             .node

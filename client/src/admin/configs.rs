@@ -432,3 +432,54 @@ fn alterable(change: &ConfigChange) -> AlterableConfig {
         value: value.cloned(),
     }
 }
+
+/// Whether two texts are the same value of a setting. A broker describes a value as it has parsed it: `1.0` for a ratio of `1`,
+/// `true` for `TRUE`, and `a,b` for `a, b`.
+pub fn is_same_config_value(left: &str, right: &str) -> bool {
+    let items = |value: &str| -> Vec<String> {
+        let items = value.split(',').map(str::trim).filter(|item| !item.is_empty());
+        items.map(plain_item).collect()
+    };
+    items(left) == items(right)
+}
+
+fn plain_item(item: &str) -> String {
+    if ["true", "false"]
+        .iter()
+        .any(|word| word.eq_ignore_ascii_case(item))
+    {
+        return item.to_ascii_lowercase();
+    }
+    // As a decimal number, a large whole one would lose its last digits.
+    match (item.parse::<i64>(), item.parse::<f64>()) {
+        (Ok(whole), _) => whole.to_string(),
+        (_, Ok(decimal)) => decimal.to_string(),
+        _ => item.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_equals_the_form_in_which_a_broker_describes_it() {
+        for (typed, described) in [
+            ("1", "1.0"),
+            ("0.0001", "1.0E-4"),
+            ("-1 ", "-1"),
+            ("TRUE", "true"),
+            ("a, b", "a,b"),
+        ] {
+            assert!(is_same_config_value(typed, described), "{typed}");
+        }
+        for (one, other) in [
+            ("9223372036854775807", "9223372036854775806"),
+            ("a", "A"),
+            ("a", "a,b"),
+            ("", "0"),
+        ] {
+            assert!(!is_same_config_value(one, other), "{one}");
+        }
+    }
+}

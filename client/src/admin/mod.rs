@@ -34,6 +34,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 pub use self::configs::{
     CleanupPolicy, ConfigChange, ConfigEntry, ConfigResource, ConfigSource, MIRROR_SOURCE,
+    is_same_config_value,
 };
 pub use self::departure::{
     ClusterState, Departure, DepartureRefused, FORCED_REMOVAL, QuorumShortage, VoterState, VoterStates,

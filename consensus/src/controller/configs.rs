@@ -255,7 +255,7 @@ impl DecisionBuilder<'_> {
     ) -> Result<Option<Str>, ApiError> {
         let (verb, value) = match (op, value) {
             (ConfigOp::Delete, _) | (_, None) => return Ok(None),
-            (ConfigOp::Set, Some(value)) => return Ok(Some(value.detached())),
+            (ConfigOp::Set, Some(value)) => return Ok(Some(self.rules.normalize(resource, name, value))),
             (ConfigOp::Append, Some(value)) => ("APPEND", value),
             (ConfigOp::Subtract, Some(value)) => ("SUBTRACT", value),
         };

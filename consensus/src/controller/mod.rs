@@ -88,6 +88,11 @@ pub trait ConfigRules: Send + Sync {
     /// The error for the client: INVALID_CONFIG for a topic, INVALID_REQUEST for a broker.
     fn check(&self, resource: &ConfigResource, configs: &Configs, changed: &[&str]) -> Result<(), ApiError>;
 
+    /// A value in the form in which it is stored. An invalid one stays as it is, so that [`ConfigRules::check`] refuses it.
+    fn normalize(&self, _resource: &ConfigResource, _name: &str, value: &Str) -> Str {
+        value.detached()
+    }
+
     /// Whether Klamm keeps its own state in this setting. A client that replaces all settings does not know of it, so it
     /// stays unless the client names it.
     fn is_managed(&self, _resource: &ConfigResource, _name: &str) -> bool {

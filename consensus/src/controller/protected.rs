@@ -109,7 +109,7 @@ impl DecisionBuilder<'_> {
             return Ok(());
         }
         for (name, fixed) in self.rules.fixed_configs(topic) {
-            if changed.contains(name) && configs.get(*name).map(|value| value.trim()) != *fixed {
+            if changed.contains(name) && configs.get(*name).map(|value| &**value) != *fixed {
                 let rule = match fixed {
                     Some(value) => format!("has to keep {name}={value}"),
                     None => format!("cannot have {name}"),

@@ -53,7 +53,7 @@ impl DecisionBuilder<'_> {
         changes: &mut [ConfigRecord],
     ) -> Result<StandbyChange, ApiError> {
         let step = changes.iter().find(|change| change.name == SWITCH_STEP);
-        let step = step.and_then(|change| change.value.as_ref()?.trim().parse::<i64>().ok());
+        let step = step.and_then(|change| change.value.as_ref()?.parse::<i64>().ok());
         if step.is_some() && step < standby::switch_step(&self.image) {
             return Err(invalid(
                 "The cluster has seen a later step of a switch.".to_owned(),
@@ -81,7 +81,7 @@ impl DecisionBuilder<'_> {
             .topic_by_name(&resource.name())
             .filter(|_| name == REWIND)
         else {
-            return match value.trim().parse::<u64>().is_ok_and(|new| new < known) {
+            return match value.parse::<u64>().is_ok_and(|new| new < known) {
                 true => Err(overtaken()),
                 false => Ok(StandbyChange::Apply(Vec::new())),
             };

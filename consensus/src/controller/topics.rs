@@ -141,10 +141,11 @@ impl DecisionBuilder<'_> {
             );
             return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         }
+        let resource = ConfigResource::Topic(name.clone());
         // A setting that occurs twice gets its last value.
         let mut configs: Configs = configs
             .iter()
-            .filter_map(|(n, v)| Some((n.detached(), v.as_ref()?.detached())))
+            .filter_map(|(n, v)| Some((n.detached(), self.rules.normalize(&resource, n, v.as_ref()?))))
             .collect_map();
         for (name, value) in StateTopic::of(name, &configs).map_or(&[][..], StateTopic::settings) {
             configs
@@ -152,7 +153,7 @@ impl DecisionBuilder<'_> {
                 .or_insert(Str::from_static(value));
         }
         let changed: Vec<&str> = configs.keys().map(|n| &**n).collect();
-        self.check_configs(&ConfigResource::Topic(name.clone()), &configs, &changed)?;
+        self.check_configs(&resource, &configs, &changed)?;
         Ok(configs)
     }
 

@@ -22,12 +22,7 @@ const CALL_TIME: Duration = Duration::from_secs(20);
 
 /// The value of a setting, unless it is blank.
 pub(crate) fn setting<'a>(config: &'a BrokerConfig, name: &str) -> Option<&'a str> {
-    config
-        .values
-        .find(name)
-        .0
-        .map(str::trim)
-        .filter(|value| !value.is_empty())
+    config.values.find(name).0.filter(|value| !value.is_empty())
 }
 
 /// Opens the configured bucket. Returns `None` without the setting, and on a node that is only a controller. Nothing is

@@ -94,9 +94,7 @@ fn run_once(arguments: &BrokerArgs) -> Result<ExitReason, String> {
     let _audit_log = audit_log(&config.values)?;
     let memory_bytes = config.values.find(klamm_support::memory::SETTING).0;
     memory_limit::apply(
-        memory_bytes
-            .and_then(|bytes| bytes.trim().parse().ok())
-            .unwrap_or(0),
+        memory_bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(0),
         None,
     );
     let mut planned = parts::plan(&config, container.is_own_image())?;
@@ -142,11 +140,11 @@ fn connect_topics() -> Vec<String> {
 
 /// Opens the audit log, if one is configured.
 fn audit_log(values: &Values) -> Result<Option<AuditLog>, String> {
-    let set = |name| values.find(name).0.filter(|value| !value.trim().is_empty());
+    let set = |name| values.find(name).0.filter(|value| !value.is_empty());
     let Some(path) = set("klamm.audit.file") else {
         return Ok(None);
     };
-    let bytes_max = set("klamm.audit.file.bytes").and_then(|bytes| bytes.trim().parse().ok());
+    let bytes_max = set("klamm.audit.file.bytes").and_then(|bytes| bytes.parse().ok());
     let log = AuditLog::open(Path::new(path), bytes_max.unwrap_or(u64::MAX));
     log.map(Some)
         .map_err(|error| format!("klamm.audit.file: {path} cannot be written: {error}"))
@@ -185,13 +183,8 @@ async fn serve(
     }
     let topic = config.values.find("klamm.audit.topic").0;
     let audit_topic = topic
-        .filter(|topic| !topic.trim().is_empty() && config.cluster.is_broker)
-        .map(|topic| {
-            AuditTopic::start(
-                topic.trim().into(),
-                parts::client_options(&server.pipe(), "klamm-audit"),
-            )
-        });
+        .filter(|topic| !topic.is_empty() && config.cluster.is_broker)
+        .map(|topic| AuditTopic::start(topic.into(), parts::client_options(&server.pipe(), "klamm-audit")));
     let last_export = exporter.map(|exporter| exporter.start(server.spans(), seed));
     let parts = planned.start(&server).await;
     summary::log(&config, server.addresses(), &parts.admin_port);

@@ -135,7 +135,7 @@ pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPla
     for warning in features::missing_settings(values) {
         tracing::warn!("{warning}");
     }
-    let set = |name| values.find(name).0.filter(|value| !value.trim().is_empty());
+    let set = |name| values.find(name).0.filter(|value| !value.is_empty());
     let users = PortUsers::read(config)?;
     let settings = |name| {
         Ok::<_, String>(Settings {
@@ -154,8 +154,7 @@ pub(crate) fn plan(config: &BrokerConfig, in_container: bool) -> Result<PartsPla
         users: users.of_admin_port.clone(),
         ..settings(admin::LISTENERS)?
     };
-    let is_console_open =
-        set("klamm.console.open").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let is_console_open = set("klamm.console.open").is_some_and(|value| value == "true");
     let peers = parse_listeners(set("klamm.admin.peers").unwrap_or_default());
     let stores = [
         "klamm.http.keystore.location",

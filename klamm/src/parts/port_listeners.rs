@@ -19,13 +19,7 @@ pub(crate) fn read(
     name: &'static str,
     in_container: bool,
 ) -> Result<Settings, String> {
-    let set = |name| {
-        config
-            .values
-            .find(name)
-            .0
-            .filter(|value| !value.trim().is_empty())
-    };
+    let set = |name| config.values.find(name).0.filter(|value| !value.is_empty());
     let listeners = parse_listeners(set(name).unwrap_or_default());
     let mut listeners = listeners.map_err(|problem| format!("{name}: {problem}"))?;
     let own_key = set("klamm.http.keystore.location").map(|keystore| Tls {

@@ -22,13 +22,7 @@ impl PortUsers {
     /// # Errors
     /// An invalid setting.
     pub(crate) fn read(config: &BrokerConfig) -> Result<PortUsers, String> {
-        let set = |name| {
-            config
-                .values
-                .find(name)
-                .0
-                .filter(|value| !value.trim().is_empty())
-        };
+        let set = |name| config.values.find(name).0.filter(|value| !value.is_empty());
         let parse = |name, text: Option<&str>| {
             let users = text.map(Users::parse).transpose();
             users.map_err(|problem| format!("{name}: {problem}"))
@@ -36,7 +30,7 @@ impl PortUsers {
         let mut of_parts = parse(HTTP_USERS, set(HTTP_USERS))?;
         let both = set(ADMIN_USERS).map(|own| format!("{own},{}", set(HTTP_USERS).unwrap_or_default()));
         let mut of_admin_port = parse(ADMIN_USERS, both.as_deref())?.or_else(|| of_parts.clone());
-        let is_strict = set(ACLS).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        let is_strict = set(ACLS).is_some_and(|value| value == "true");
         if is_strict && config.security.authorizer.is_none() {
             return Err(format!("{ACLS} needs authorizer.class.name"));
         }

@@ -68,9 +68,9 @@ pub(crate) fn plan(
             );
         }
     }
-    let origins = text("klamm.proxy.cors.origins").split(',').map(str::trim);
+    let origins = text("klamm.proxy.cors.origins").split(',');
     let peers = parse_listeners(text("klamm.proxy.peers"));
-    let timeout_ms = text("klamm.proxy.instance.timeout.ms").trim().parse();
+    let timeout_ms = text("klamm.proxy.instance.timeout.ms").parse();
     Ok(ProxyPlan {
         listeners,
         origins: origins
@@ -83,10 +83,7 @@ pub(crate) fn plan(
         instance_timeout: Duration::from_millis(
             timeout_ms.map_err(|error| format!("klamm.proxy.instance.timeout.ms: {error}"))?,
         ),
-        protobuf_json: match text("klamm.proxy.protobuf.json")
-            .trim()
-            .eq_ignore_ascii_case("standard")
-        {
+        protobuf_json: match text("klamm.proxy.protobuf.json").eq_ignore_ascii_case("standard") {
             true => ProtobufJson::Standard,
             false => ProtobufJson::Fields,
         },

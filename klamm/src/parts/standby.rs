@@ -131,7 +131,7 @@ pub(crate) fn keep_link(
 fn start_link(observer: &Observer, options: Options, definition: Str) -> LinkThread {
     let config = observer.standing().0;
     let audit_topic = config.values.find("klamm.audit.topic").0;
-    let local_topics = Vec::from_iter(audit_topic.map(|topic| topic.trim().to_owned()));
+    let local_topics = Vec::from_iter(audit_topic.map(str::to_owned));
     LinkThread::spawn(async move || klamm_mirror_shell::run_link(options, &definition, local_topics).await)
 }
 

@@ -99,10 +99,7 @@ pub(crate) fn plan(
         )),
     };
     let shared = text("shared.subjects").unwrap_or_default();
-    let shared = shared
-        .split(',')
-        .map(str::trim)
-        .filter(|subject| !subject.is_empty());
+    let shared = shared.split(',').filter(|subject| !subject.is_empty());
     let schema_policy = SchemaPolicy {
         has_acls: config.security.authorizer.is_some(),
         shared_subjects: shared.map(str::to_owned).collect(),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_balance::Goal;
-use klamm_client::admin::MIRROR_SOURCE;
+use klamm_client::admin::{MIRROR_SOURCE, is_same_config_value};
 use klamm_protocol::CollectMap;
 use klamm_protocol::standby::is_mirror_setting;
 use serde::Deserialize;
@@ -215,9 +215,10 @@ fn configure(
     existing: &ObservedTopic,
     owned: &DeclaredNames,
 ) -> Readiness {
-    let differing = declared
-        .iter()
-        .filter(|(setting, value)| existing.config.get(*setting) != Some(*value));
+    let differing = declared.iter().filter(|(setting, value)| {
+        let present = existing.config.get(*setting);
+        present.is_none_or(|present| !is_same_config_value(present, value))
+    });
     let (changeable, mirrored): (Vec<_>, Vec<_>) =
         differing.partition(|(setting, _)| may_change(existing, setting));
     let mut config: BTreeMap<String, Option<String>> = changeable

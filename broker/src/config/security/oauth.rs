@@ -83,8 +83,7 @@ impl ListenerScope<'_> {
     }
 
     fn oauth_flag(&self, name: &str) -> bool {
-        self.oauth_text(name)
-            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        self.oauth_text(name).is_some_and(|value| value == "true")
     }
 
     /// The provider's trust store in the settings. The listener's own is for the certificates of clients.

@@ -98,7 +98,12 @@ mod tests {
     fn every_default_passes_its_own_check_and_every_row_is_explained() {
         for setting in broker_settings().chain(TOPIC).chain(GROUP).chain(CLIENT_METRICS) {
             if let Some(default) = setting.default {
-                assert!(setting.check(default).is_ok(), "{} = {default}", setting.name);
+                assert_eq!(
+                    setting.normalize(default).as_deref(),
+                    Ok(default),
+                    "{}",
+                    setting.name
+                );
             }
             assert!(setting.doc.ends_with('.'), "{} has no sentence", setting.name);
         }

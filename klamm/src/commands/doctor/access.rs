@@ -11,13 +11,7 @@ use crate::settings::load::LOOPBACK_LISTENER;
 
 /// Each consequence of the settings, with its remedy.
 pub(super) fn consequences(config: &BrokerConfig, in_container: bool) -> Vec<(String, &'static str)> {
-    let set = |name| {
-        config
-            .values
-            .find(name)
-            .0
-            .filter(|value| !value.trim().is_empty())
-    };
+    let set = |name| config.values.find(name).0.filter(|value| !value.is_empty());
     let mut found = Vec::new();
     let mut add = |what: &str, remedy| found.push((what.to_owned(), remedy));
     if !config.cluster.is_broker {
@@ -68,8 +62,8 @@ pub(super) fn consequences(config: &BrokerConfig, in_container: bool) -> Vec<(St
         .iter()
         .any(|listener| config.security.authenticates(&listener.name));
     let is_secured = has_logins || config.security.authorizer.is_some() || !config.security.tls.is_empty();
-    let asks_all = set("klamm.http.users").is_some()
-        || set("klamm.http.acls").is_some_and(|value| value.trim() == "true");
+    let asks_all =
+        set("klamm.http.users").is_some() || set("klamm.http.acls").is_some_and(|value| value == "true");
     if is_secured && !asks_all && has_opened_port && open().any(|listener| !is_loopback(&listener.host)) {
         add(
             "A listener admits other machines without a login, so the HTTP ports may admit them too.",

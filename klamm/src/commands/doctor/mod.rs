@@ -190,13 +190,7 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
     if let Err(error) = BoundListeners::bind(&trial) {
         findings.add("Listeners", format!("{error}."), NO_START);
     }
-    let set = |name| {
-        config
-            .values
-            .find(name)
-            .0
-            .filter(|value| !value.trim().is_empty())
-    };
+    let set = |name| config.values.find(name).0.filter(|value| !value.is_empty());
     // A controller has only the admin port.
     for name in HTTP_PORTS
         .into_iter()

@@ -9,7 +9,7 @@ pub(super) const URL: &str = "klamm.storage.url";
 /// The bucket in a node's own settings.
 pub(super) fn own_url(config: &BrokerConfig) -> Option<&str> {
     let url = config.values.find(URL).0;
-    url.map(str::trim).filter(|url| !url.is_empty())
+    url.filter(|url| !url.is_empty())
 }
 
 /// The features of the metadata that need a setting.

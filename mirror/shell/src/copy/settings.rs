@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_client::admin::{ConfigChange, ConfigEntry, ConfigSource};
+use klamm_client::admin::{ConfigChange, ConfigEntry, ConfigSource, is_same_config_value};
 use klamm_mirror_decisions::MirrorTopic;
 use klamm_protocol::{CollectMap, Str, Uuid};
 
@@ -148,11 +148,13 @@ pub(crate) fn default_retention(broker: &[ConfigEntry]) -> Vec<ConfigEntry> {
 /// Compares the settings of a mirror with those of its source.
 pub(crate) fn plan(source: &[ConfigEntry], mirror: &[ConfigEntry], has_records: bool) -> SettingsPlan {
     let (wanted, present, mut plan) = (own(source), own(mirror), SettingsPlan::default());
-    for (name, value) in wanted
-        .iter()
-        .filter(|(name, value)| present.get(*name) != Some(*value))
-    {
-        plan.changes.push(ConfigChange::Set(name.clone(), value.clone()));
+    for (name, value) in &wanted {
+        if present
+            .get(name)
+            .is_none_or(|present| !is_same_config_value(present, value))
+        {
+            plan.changes.push(ConfigChange::Set(name.clone(), value.clone()));
+        }
     }
     for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
         if !INHERITED.contains(&&**name) && !DURABILITY.contains(&&**name) {

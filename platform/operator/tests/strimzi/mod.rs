@@ -360,6 +360,23 @@ fn a_list_in_the_config_of_a_topic_is_joined_with_commas() {
 }
 
 #[test]
+fn a_setting_that_the_broker_describes_in_another_form_is_not_set_again() {
+    let mut fake = running(0, &json!({}));
+    let described = json!({ "cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "1.0" });
+    let typed = json!({ "cleanup.policy": "compact, delete", "min.cleanable.dirty.ratio": 1 });
+    for config in [described, typed] {
+        fake.apply(
+            Kind::Topic,
+            check_cluster("mine", "a", json!({ "config": config })),
+        );
+        settle(&mut fake);
+        let present = &fake.clusters["mine"].inside.topics["a"].config;
+        assert_eq!(present["cleanup.policy"], "compact,delete");
+        assert_eq!(present["min.cleanable.dirty.ratio"], "1.0");
+    }
+}
+
+#[test]
 fn a_failed_connector_is_restarted_after_growing_pauses_and_by_an_annotation() {
     let mut fake = running(0, &json!({}));
     let spec = json!({ "class": "C", "autoRestart": { "maxRestarts": 3 } });

@@ -10,8 +10,9 @@ use klamm_protocol::messages::alter_client_quotas::{EntityData, OpData};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Secret;
 use klamm_security::sasl::{ITERATIONS, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, ScramHash};
+use klamm_support::java::java_double;
 
-use super::java::{java_double, joined};
+use super::java::joined;
 use super::server::{Properties, Server};
 use crate::{Failure, quota};
 

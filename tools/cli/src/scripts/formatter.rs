@@ -1,8 +1,8 @@
 //! [`Formatter`]: how `kafka-console-consumer` writes a record (Kafka: `DefaultMessageFormatter`).
 
 use klamm_client::consumer::ConsumedRecord;
+use klamm_support::java::java_double;
 
-use super::java::java_double;
 use super::server::Properties;
 use crate::Failure;
 
