@@ -253,6 +253,28 @@ fn a_topic_is_trimmed_only_on_execute_and_never_beyond_its_end() {
 }
 
 #[test]
+fn the_advice_for_trimming_a_compacted_topic_gives_it_no_retention() {
+    let broker = Broker::start(&["log.retention.bytes=1000000"]);
+    says(&broker, "topic create t --config cleanup.policy=compact");
+    takes(&broker, "produce t --key-separator :", "a:1\nb:2\n");
+    let trim = "topic trim t --before-offset 1 --execute";
+    let advice = fails(&broker, trim);
+    let settings = advice.split_whitespace().filter(|word| word.contains('='));
+    let settings = Vec::from_iter(settings.map(|word| word.trim_end_matches(',')));
+    assert_eq!(
+        settings,
+        [
+            "cleanup.policy=compact,delete",
+            "retention.ms=-1",
+            "retention.bytes=-1"
+        ]
+    );
+    says(&broker, &format!("config set --topic t {}", settings.join(" ")));
+    says(&broker, trim);
+    assert_eq!(all(&broker, "t"), "2\n");
+}
+
+#[test]
 fn a_pattern_matches_whole_names_and_no_internal_topic() {
     let broker = broker();
     for topic in ["a-1", "a-2", "data-1"] {

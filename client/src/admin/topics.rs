@@ -231,8 +231,8 @@ impl Admin {
         let policy = policy.and_then(|entry| entry.value);
         Str::from_static(match policy.map(|policy| policy.contains("delete")) {
             Some(false) => {
-                "the topic's cleanup.policy lacks delete. With compact,delete its records can be deleted, but its \
-                 retention then applies too"
+                "the topic's cleanup.policy lacks delete. Set cleanup.policy=compact,delete together with retention.ms=-1 and \
+                 retention.bytes=-1, so that retention deletes nothing else"
             }
             Some(true) => "the cluster is a standby, which deletes records only after its primary",
             None => "either the topic's cleanup.policy lacks delete, or the cluster is a standby",

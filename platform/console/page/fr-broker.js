@@ -76,7 +76,7 @@ export default {
   "configurations of broker {0}: {1}": "réglages du broker {0} : {1}",
   "the log directories of broker {0}: {1}": "répertoires de données du broker {0} : {1}",
   "deleting the records of {0}: {1}": "suppression des messages de {0} : {1}",
-  "the topic's cleanup.policy lacks delete. With compact,delete its records can be deleted, but its retention then applies too": "le réglage cleanup.policy du topic ne contient pas delete. Avec compact,delete, ses messages peuvent être supprimés, mais sa rétention s’applique alors aussi",
+  "the topic's cleanup.policy lacks delete. Set cleanup.policy=compact,delete together with retention.ms=-1 and retention.bytes=-1, so that retention deletes nothing else": "le réglage cleanup.policy du topic ne contient pas delete. Définissez cleanup.policy=compact,delete avec retention.ms=-1 et retention.bytes=-1, afin que la rétention ne supprime rien d’autre",
   "the cluster is a standby, which deletes records only after its primary": "le cluster est un cluster de secours, qui ne supprime les messages qu’après le primaire",
   "either the topic's cleanup.policy lacks delete, or the cluster is a standby": "soit le réglage cleanup.policy du topic ne contient pas delete, soit le cluster est un cluster de secours",
   "its broker may be down": "son broker est peut-être arrêté",
