@@ -47,6 +47,8 @@ pub struct QuorumRecovery {
     pub node_id: BrokerId,
     /// The members of the quorum that are given up, with their replicas.
     pub lost: Vec<BrokerId>,
+    /// Whether one of those could be kept. If not, any further survivor makes a majority, which needs no recovery.
+    pub could_keep_more: bool,
     /// How many partitions have a surviving replica with all committed records, as far as the survivor knows.
     pub whole: usize,
     /// Partitions whose surviving replicas were not in sync. They continue without the records that those replicas
@@ -107,9 +109,15 @@ impl QuorumRecovery {
         check_survivors(&survivor, kept)?;
         let is_lost = |voter: &&Voter| voter.node_id != node_id && !kept.contains(&voter.node_id);
         let lost: Vec<Voter> = survivor.image.voters.iter().filter(is_lost).cloned().collect();
+        let could_be_kept = |voter: &Voter| {
+            let with_voter = [kept, &[voter.node_id]].concat();
+            check_survivors(&survivor, &with_voter).is_ok()
+        };
+        let could_keep_more = lost.iter().any(could_be_kept);
         let mut recovery = QuorumRecovery {
             node_id,
             lost: lost.iter().map(|voter| voter.node_id).collect(),
+            could_keep_more,
             whole: 0,
             behind: Vec::new(),
             gone: Vec::new(),

@@ -20,8 +20,12 @@ pub(crate) struct Recover {
     /// The surviving voter's metadata log directory.
     directory: PathBuf,
 
-    /// Another voter whose disk has survived. It keeps its replicas, and leaves the quorum.
-    #[arg(long, value_name = "NODE")]
+    /// The voters whose disks are lost. All others keep their replicas. Of three voters, the other two need not be named.
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    lost: Vec<i32>,
+
+    /// Another voter whose disk has survived, if all the rest have to be lost. It keeps its replicas, and leaves the quorum.
+    #[arg(long, value_name = "NODE", conflicts_with = "lost")]
     keep: Vec<i32>,
 
     /// Apply the change. The default is a dry run that shows what may be lost.
@@ -64,9 +68,8 @@ impl Recover {
                 ErrorKind::WouldBlock => format!("a node runs on {output}: stop it first"),
                 _ => format!("cannot lock {output}: {error}"),
             })?;
-        let kept: Vec<BrokerId> = self.keep.iter().copied().map(BrokerId).collect();
-        let plan = QuorumRecovery::plan(&RealFs, dir, id, &kept).map_err(|error| error.to_string())?;
-        print_plan(&plan);
+        let (plan, kept) = self.plan(id)?;
+        print_plan(&plan, &kept);
         if !self.execute {
             println!(
                 "Nothing was changed. If those voters are permanently lost, stop all other nodes and add --execute."
@@ -87,6 +90,38 @@ impl Recover {
         Ok(())
     }
 
+    /// Returns the plan, and the other voters that keep their replicas. A voter's data is given up only if the arguments
+    /// name it as lost, or if the command would be needless had it survived.
+    fn plan(&self, directory_id: Uuid) -> Result<(QuorumRecovery, Vec<BrokerId>), String> {
+        let plan = |kept: &[BrokerId]| {
+            QuorumRecovery::plan(&RealFs, &self.directory, directory_id, kept)
+                .map_err(|error| error.to_string())
+        };
+        let mut kept: Vec<BrokerId> = self.keep.iter().copied().map(BrokerId).collect();
+        let unnamed = plan(&kept)?;
+        let others = listed(&unnamed.lost);
+        if self.lost.is_empty() {
+            if unnamed.could_keep_more {
+                return Err(format!(
+                    "some of the nodes {others} may have survived: name those whose disks are lost with --lost NODE,... \
+                     The others keep their replicas"
+                ));
+            }
+            return Ok((unnamed, kept));
+        }
+        if let Some(id) = self
+            .lost
+            .iter()
+            .find(|id| !unnamed.lost.contains(&BrokerId(**id)))
+        {
+            return Err(format!(
+                "--lost {id}: the other members of the quorum are the nodes {others}"
+            ));
+        }
+        kept.extend(unnamed.lost.iter().filter(|id| !self.lost.contains(&id.0)));
+        Ok((plan(&kept)?, kept))
+    }
+
     /// Checks that the current user owns the directory. The node could not use another user's files.
     fn check_owner(&self) -> Result<(), String> {
         let me = rustix::process::geteuid().as_raw();
@@ -100,11 +135,17 @@ impl Recover {
     }
 }
 
-fn print_plan(plan: &QuorumRecovery) {
-    let lost: Vec<String> = plan.lost.iter().map(ToString::to_string).collect();
+fn listed(nodes: &[BrokerId]) -> String {
+    Vec::from_iter(nodes.iter().map(ToString::to_string)).join(", ")
+}
+
+fn print_plan(plan: &QuorumRecovery, kept: &[BrokerId]) {
     println!("Node {} becomes the only voter.", plan.node_id);
-    if !lost.is_empty() {
-        println!("Removed, with all their replicas: nodes {}.", lost.join(", "));
+    if !plan.lost.is_empty() {
+        println!("Removed, with all their replicas: nodes {}.", listed(&plan.lost));
+    }
+    if !kept.is_empty() {
+        println!("Kept, with all their replicas: nodes {}.", listed(kept));
     }
     if let Some(written_ms) = plan.written_ms {
         let seconds = unix_ms().saturating_sub(written_ms).max(0) / 1000;

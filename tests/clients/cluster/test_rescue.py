@@ -166,7 +166,13 @@ def test_a_second_survivor_keeps_its_replicas():
         assert klamm(first, create).returncode == 0
         write(made, range(30))
         kill(*made.nodes.values())
-        assert "nodes 3, 4" in recover(first, "--keep", "2", "--execute").stdout
+        unnamed = recover(first, "--execute")
+        assert unnamed.returncode == 1 and "--lost" in unnamed.stderr
+        assert "the nodes 2, 3, 4" in recover(first, "--lost", "1,3", "--execute").stderr
+        assert "is a majority" in recover(first, "--lost", "4", "--execute").stderr
+        assert "nodes 3, 4" in recover(first, "--keep", "2").stdout
+        done = recover(first, "--lost", "3,4", "--execute").stdout
+        assert "Removed, with all their replicas: nodes 3, 4.\nKept, with all their replicas: nodes 2." in done
         first.start()
         second.start()
         eventually(lambda: klamm(first, "cluster add-voter 2").returncode == 0, "a vote for the second", 120)
