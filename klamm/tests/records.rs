@@ -199,15 +199,33 @@ async fn the_last_records_are_counted_without_markers_and_aborted_ones() {
     }
     for (words, expected) in [
         ("--last 0", ""),
-        ("--last 1", "aborted\n"),
-        ("--last 2 --isolation-level read_committed", "b\nc\n"),
-        ("--last 5", "a\nb\nc\naborted\n"),
-        ("--last 4000000000", "a\nb\nc\naborted\n"),
+        ("--last 1", "c\n"),
+        ("--last 1 --isolation-level read_uncommitted", "aborted\n"),
+        ("--last 2", "b\nc\n"),
+        ("--last 5", "a\nb\nc\n"),
+        ("--last 4000000000", "a\nb\nc\n"),
     ] {
         assert_eq!(
             says(&broker, &format!("consume t --until-end {words}")),
             expected,
             "{words}"
+        );
+    }
+
+    let open = ProducerRecord {
+        topic: "t".into(),
+        partition: Some(0),
+        value: Some("open".into()),
+        ..Default::default()
+    };
+    producer.send(open).await.unwrap().written().await.unwrap();
+    for words in ["--from-beginning --until-end", "--last 3 --until 2999-01-01"] {
+        let read = output(&broker, &format!("consume t {words}"), "");
+        assert_eq!(String::from_utf8_lossy(&read.stdout), "a\nb\nc\n", "{words}");
+        let warning = String::from_utf8_lossy(&read.stderr);
+        assert!(
+            warning.contains("t-0 has an open transaction"),
+            "{words}: {warning}"
         );
     }
 }

@@ -317,6 +317,7 @@ export default {
   "integer": "entier",
   "floating point": "flottant",
   "decoded": "décodé",
+  "Isolation level": "Niveau d’isolation",
   "Key deserializer": "Désérialiseur des clés",
   "Value deserializer": "Désérialiseur des valeurs",
   "Operations": "Opérations",

@@ -14,7 +14,7 @@ export async function records(page) {
   // The address has milliseconds. As a number, a time before 1979 would be refused, or be read as seconds.
   const time = new Date(Math.max(0, Number(asked.time || NaN))).toJSON() ?? asked.time;
   const wanted = { partition: asked.partition, from: asked.from, offset: asked.offset, time, search: asked.search, filter: asked.filter, limit: asked.limit };
-  const read = (changes) => ask(`${api}/records${query({ ...wanted, ...decoders(asked), ...changes })}`, { signal });
+  const read = (changes) => ask(`${api}/records${query({ ...wanted, ...readOptions(asked), ...changes })}`, { signal });
   const list = h(".records");
   const foot = h(".more");
   const columns = parseColumns(asked.columns);
@@ -80,7 +80,7 @@ function gone({ partitions }, { partition, offset }, { records }) {
   return [why, records.length > 0 && [" ", t`The next record is shown.`]];
 }
 
-const decoders = ({ key_decoder, value_decoder }) => ({ key_decoder, value_decoder });
+const readOptions = ({ key_decoder, value_decoder, isolation }) => ({ key_decoder, value_decoder, isolation });
 const DECODERS = [["", t`automatic`], ["text", t`text`], ["hex", t`hexadecimal`], ["integer", t`integer`], ["float", t`floating point`], ["uuid", "UUID"], ["msgpack", "MessagePack"], ["protobuf", "Protobuf"]];
 
 /** A sentence about the partitions that a list of all partitions skips, if there are any. */
@@ -100,8 +100,8 @@ function save({ api, topic, signal, query: asked }, wanted) {
     const closed = new AbortController();
     box.addEventListener("close", () => closed.abort());
     const get = (values) => ask(`${api}/records${query(values)}`, { signal: AbortSignal.any([signal, closed.signal]) });
-    const read = (changes) => get({ ...wanted, ...decoders(asked), from: wanted.from === "now" ? "" : wanted.from, ...changes });
-    const whole = async (record) => (await get({ partition: record.partition, offset: record.offset, whole: true, ...decoders(asked) })).records.find(({ offset }) => offset === record.offset) ?? record;
+    const read = (changes) => get({ ...wanted, ...readOptions(asked), from: wanted.from === "now" ? "" : wanted.from, ...changes });
+    const whole = async (record) => (await get({ partition: record.partition, offset: record.offset, whole: true, ...readOptions(asked) })).records.find(({ offset }) => offset === record.offset) ?? record;
     const { records, hasAll } = await gather(read, whole, Number(form.get("most")));
     save(`${topic.name}.${form.get("format")}`, file(records, form.get("format")));
     const all = count(records.length, t`record`, t`records`);
@@ -121,7 +121,7 @@ function tools(asked, topic, to, produce, save, columns) {
   const ways = [["end", t`Newest first`], ["now", t`Live`], ["start", t`Oldest first`], ["time", t`From timestamp`], ["offset", t`From offset`]];
   const partitions = topic.partitions.map(({ partition }) => [partition, t`Partition ${partition}`]);
   if (from !== "offset") partitions.unshift(["", t`All partitions`]);
-  const isOpen = Boolean(asked.filter || asked.key_decoder || asked.value_decoder);
+  const isOpen = Boolean(asked.filter || asked.key_decoder || asked.value_decoder || asked.isolation);
   const toggle = ({ currentTarget }) => (currentTarget.ariaExpanded = currentTarget.ariaExpanded !== "true");
   return h(".tools.lines", h(".row",
     select({ "aria-label": t`Start position`, onchange: begin }, ways, from),
@@ -132,6 +132,7 @@ function tools(asked, topic, to, produce, save, columns) {
     h("input.filter.mono.option", { ...exact, "aria-label": t`Filter on fields`, placeholder: t`Filter: user_id = 123`, value: asked.filter, onchange: ({ target }) => to({ filter: target.value.trim(), limit: "" }) })),
     h(".row", h("button.options", { onclick: toggle, "aria-expanded": String(isOpen) }, t`Options`), [["key_decoder", t`Key deserializer`, t`Key`], ["value_decoder", t`Value deserializer`, t`Value`]].map(([name, label, part]) =>
       select({ class: "option", "aria-label": label, onchange: ({ target }) => to({ [name]: target.value }) }, DECODERS.map(([value, title]) => [value, `${part} · ${title}`]), asked[name] ?? "")),
+    select({ class: "option", "aria-label": t`Isolation level`, onchange: ({ target }) => to({ isolation: target.value }) }, [["", "read_committed"], ["read_uncommitted", "read_uncommitted"]], asked.isolation ?? ""),
     h("button.option", { onclick: columns }, t`Columns`),
     h(".row.last", h("button.option", { onclick: save }, t`Export`), produce && h("button.main", { onclick: produce }, t`Produce a record`))));
 }
@@ -169,7 +170,7 @@ function row(record, page, columns) {
 
 /** What an opened record shows. What was cut for the list is asked for now. */
 function opened(record, page) {
-  const place = { partition: record.partition, offset: record.offset, limit: 1, ...decoders(page.query) };
+  const place = { partition: record.partition, offset: record.offset, limit: 1, ...readOptions(page.query) };
   const contents = [record.key, record.value, ...(record.headers ?? []).flatMap(({ name, value }) => [name, value])];
   const inside = h(".inside");
   const show = (record) => inside.replaceChildren(...content(record, page.own + query(place), page));

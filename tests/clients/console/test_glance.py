@@ -88,7 +88,7 @@ def transaction(console, page, value):
     with subprocess.Popen(command, stdin=subprocess.PIPE, text=True) as producer:
         # kcat reads its input in blocks, and skips empty lines.
         print(value + "\n" * 4096, file=producer.stdin, flush=True)
-        eventually(lambda: page.request.get(f"{console.url}/api/v1/topics/payments/records?search={value}").json()["records"], value)
+        eventually(lambda: page.request.get(f"{console.url}/api/v1/topics/payments/records?isolation=read_uncommitted&search={value}").json()["records"], value)
         yield producer
 
 
@@ -109,6 +109,9 @@ def test_records_of_aborted_and_open_transactions_are_marked(console, open_page,
         commit_one_and_abort_one("after")
         page.goto(f"{console.url}/topics/payments?from=start")
         rows = page.locator(".record .value")
+        expect(rows).to_have_text(["textplain", "textpaid-before"])
+        assert [record["value"] for record in json.loads(exported(page, "json"))] == ["plain", "paid-before"]
+        page.get_by_label("Isolation level").select_option("read_uncommitted")
         texts = ["plain", "paid-before", "refused-beforeaborted", "waitingopen transaction", "paid-after", "refused-afteraborted"]
         expect(rows).to_have_text([f"text{text}" for text in texts])
         picture(page, "transactions")

@@ -8,8 +8,8 @@ use clap::{ArgGroup, ValueEnum};
 use klamm_client::admin::{OffsetTarget, TimeSpec};
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, GroupOptions, StartPosition};
 use klamm_client::{Admin, Cluster, Consumer};
-use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::{CollectMap, Str};
 
 use super::timestamps::timestamp_ms;
 use super::{ClusterArgs, Failure};
@@ -18,7 +18,7 @@ use crate::pattern::PatternArgs;
 use crate::progress::{ProgressBar, file_size};
 use crate::signals::StopSignals;
 use crate::template::{self, Template};
-use crate::unseen::{StallTimer, Unseen};
+use crate::unseen::{RESPONSE_TIMEOUT, StallTimer, Unseen};
 use crate::{json_record, tail};
 
 /// Offsets by topic and partition.
@@ -68,7 +68,7 @@ pub struct Consume {
     #[arg(long, value_name = "NUMBER", conflicts_with = "group")]
     partition: Option<i32>,
     /// Whether to skip records of transactions that are open or were aborted.
-    #[arg(long, value_name = "LEVEL", value_enum, default_value_t = Isolation::ReadUncommitted)]
+    #[arg(long, value_name = "LEVEL", value_enum, default_value_t = Isolation::ReadCommitted)]
     isolation_level: Isolation,
     /// Exit after this many records.
     #[arg(long, value_name = "NUMBER")]
@@ -144,6 +144,13 @@ pub(crate) async fn run(arguments: Consume) -> Result<(), Failure> {
         arguments.decode.then(|| Codec::open(&cluster)).transpose()?,
         limits,
     );
+    if arguments.until_end && arguments.isolation_level == Isolation::ReadCommitted {
+        let ends = admin
+            .available_offsets(topic_partitions, TimeSpec::Latest, RESPONSE_TIMEOUT)
+            .await;
+        let ends = ends.into_iter().filter_map(|(key, end)| Some((key, end.offset?)));
+        output.ends = ends.collect_map();
+    }
     copy(consumer, &mut output, arguments.max_messages, &mut signals).await?;
     unseen
         .add_partitions(&admin, std::mem::take(&mut output.stalled))
@@ -280,6 +287,8 @@ struct Output<'a> {
     codec: Option<Codec>,
     /// Where each partition ends, with `--until`.
     limits: Option<Offsets>,
+    /// Where each partition ended at the start, with `--until-end`. An open transaction may end the reading before that.
+    ends: Offsets,
     /// How many values could not be decoded.
     undecoded: u64,
     buffer: Vec<u8>,
@@ -300,6 +309,7 @@ impl Output<'_> {
                 .then(|| arguments.template.clone().unwrap_or_else(plain)),
             codec,
             limits,
+            ends: Offsets::new(),
             undecoded: 0,
             buffer: Vec::new(),
             records: 0,
@@ -325,6 +335,18 @@ impl Output<'_> {
         out.write_all(&self.buffer)?;
         self.buffer.clear();
         out.flush()
+    }
+
+    /// Names the partitions that were not read to their ends, once the consumer has all that is committed.
+    fn warn_of_open_transactions(&self, positions: &Offsets) {
+        for (key, end) in self.limits.as_ref().unwrap_or(&self.ends) {
+            if let Some(next) = positions.get(key).filter(|next| *next < end) {
+                let (topic, partition) = key;
+                eprintln!(
+                    "warning: {topic}-{partition} has an open transaction; the records from offset {next} on were not read"
+                );
+            }
+        }
     }
 
     fn show_progress(&mut self, consumer: &Consumer, left: u64) {
@@ -399,6 +421,7 @@ impl Sink for Output<'_> {
         }
         let positions = consumer.positions();
         if is_at_limits || (self.arguments.until_end && !positions.is_empty() && consumer.is_at_end()) {
+            self.warn_of_open_transactions(&positions);
             return false;
         }
         if self.stall.has_stalled(&positions, Instant::now()) {

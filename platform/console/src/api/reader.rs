@@ -1,7 +1,7 @@
 //! [`RangeReader`]: reads ranges of offsets, and keeps the records that match a search.
 //!
 //! It has one response of a broker in memory, and inflates one record after the other, so memory does not depend on the
-//! inflated size of a batch. It includes open and aborted transactions, as users search for those records too.
+//! inflated size of a batch. With `read_uncommitted` it includes open and aborted transactions, and
 //! [`RangeReader::mark_transactions`] tells them apart afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::decoding::SchemaDecoder;
 use super::merge::{Order, Range};
 use super::row::{Decoders, Row, Search, Size};
-use super::transactions::{Isolation, OutcomeSearch, TransactionOutcome};
+use super::transactions::{Isolation, OutcomeSearch, TransactionOutcome, is_aborted};
 use crate::failure::ApiError;
 
 /// The size of a broker's response, and of one partition in it, in bytes; exceeded by at most one batch.
@@ -39,6 +39,8 @@ pub(crate) struct RangeReader {
     pub search: Search,
     pub size: Size,
     pub order: Order,
+    /// With `read_committed`, no range may reach beyond the last stable offset.
+    pub isolation: Isolation,
     pub deadline: Instant,
 }
 
@@ -89,10 +91,7 @@ impl RangeReader {
         while !at.is_empty() {
             let fetch = async {
                 let memory = CONSOLE_RECORDS.acquire(FETCH_BYTES / 8, FETCH_BYTES).await;
-                (
-                    self.fetch(&at, Isolation::ReadUncommitted, memory.bytes()).await,
-                    memory,
-                )
+                (self.fetch(&at, self.isolation, memory.bytes()).await, memory)
             };
             let (responses, _memory) = match timeout_at(self.deadline(), fetch).await {
                 Ok((responses, memory)) => (responses?, memory),
@@ -131,6 +130,12 @@ impl RangeReader {
     /// Adds the outcome of its transaction to each row that has one. The outcome is `unknown` if a broker fails or
     /// time runs out, since the row is still of use.
     pub(crate) async fn mark_transactions(&self, rows: &mut [Row]) {
+        if self.isolation == Isolation::ReadCommitted {
+            for row in rows.iter_mut().filter(|row| row.transaction_producer.is_some()) {
+                row.json["transaction"] = TransactionOutcome::Committed.name().into();
+            }
+            return;
+        }
         let mut searches: BTreeMap<i32, OutcomeSearch> = BTreeMap::new();
         for row in rows.iter() {
             if let Some(producer_id) = row.transaction_producer {
@@ -243,6 +248,10 @@ impl RangeReader {
             return Ok(Some(data.log_start_offset).filter(|start| *start > from));
         }
         let mut next = from;
+        let aborted = data
+            .aborted_transactions
+            .filter(|_| self.isolation == Isolation::ReadCommitted);
+        let mut aborted = aborted.unwrap_or_default();
         for batch in Batches::new(data.records.unwrap_or_default().to_bytes()) {
             if next >= found.range.1 || Instant::now() >= self.deadline() {
                 break;
@@ -250,7 +259,7 @@ impl RangeReader {
             // The last batch may be incomplete.
             let Ok(batch) = batch else { break };
             next = batch.header().last_offset().saturating_add(1).max(next);
-            if batch.header().is_control() {
+            if is_aborted(batch.header(), &mut aborted) || batch.header().is_control() {
                 continue;
             }
             let (first, time) = (batch.header().base_offset, batch.header().base_timestamp_ms);

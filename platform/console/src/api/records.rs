@@ -34,6 +34,7 @@ use super::merge::{Order, Range, RecordMerger};
 use super::reader::RangeReader;
 use super::row::{Decoders, Row, Search, Size};
 use super::state::ApiState;
+use super::transactions::Isolation;
 use super::{schemas, topics};
 use crate::access::Visitor;
 use crate::failure::ApiError;
@@ -93,6 +94,7 @@ pub(crate) struct ReadParams {
     filter: String,
     key_decoder: Option<Decoder>,
     value_decoder: Option<Decoder>,
+    isolation: Isolation,
     limit: Option<usize>,
     /// A single record, complete.
     whole: bool,
@@ -139,6 +141,7 @@ pub(crate) async fn read(
         search,
         size: if params.whole { Size::Whole } else { Size::Preview },
         order,
+        isolation: params.isolation,
         deadline: Instant::now() + READ_TIME_LIMIT,
     };
     // Inflating and searching take processor time, which must not block the threads for the broker's clients.
@@ -232,7 +235,7 @@ async fn unread(
         let message = format!("at most {PARTITIONS_MAX} partitions are read at once: specify one");
         return Err(ApiError::bad_request(message));
     }
-    let (starts, ends) = topics::bounds(admin, &topic_partitions).await?;
+    let (starts, ends) = topics::bounds(admin, &topic_partitions, params.isolation).await?;
     let since = match &params.time {
         Some(time) => {
             let ms = super::dates::time_ms(time)?;

@@ -19,6 +19,7 @@ use super::live_brokers::{LiveBrokers, TIMEOUT};
 use super::markers::MarkerCache;
 use super::merge::Range;
 use super::page::Page;
+use super::transactions::Isolation;
 use crate::access::Visitor;
 use crate::failure::ApiError;
 
@@ -175,13 +176,16 @@ type Offsets = BTreeMap<TopicPartition, ListedOffset>;
 pub(crate) async fn bounds(
     admin: &Admin,
     topic_partitions: &[TopicPartition],
+    isolation: Isolation,
 ) -> Result<(Offsets, Offsets), Error> {
     let look_up = async |spec| {
         let request = topic_partitions
             .iter()
             .map(|topic_partition| (topic_partition.clone(), spec))
             .collect();
-        admin.offsets(&request).await
+        admin
+            .list_offsets(&request, isolation == Isolation::ReadCommitted)
+            .await
     };
     Ok((
         look_up(TimeSpec::Earliest).await?,

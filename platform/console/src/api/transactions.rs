@@ -8,13 +8,28 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::messages::fetch::{AbortedTransaction, PartitionData};
 use klamm_protocol::record::control::ControlRecord;
-use klamm_protocol::record::{Batch, Batches};
+use klamm_protocol::record::{Batch, BatchHeader, Batches};
+use serde::Deserialize;
 
 /// Kafka's isolation levels.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Isolation {
     ReadUncommitted = 0,
+    #[default]
     ReadCommitted = 1,
+}
+
+/// Whether a batch belongs to one of the `aborted` transactions that a Fetch has listed. Call it for each batch of the
+/// response in turn, as a marker takes its transaction off the list.
+pub(crate) fn is_aborted(header: &BatchHeader, aborted: &mut Vec<AbortedTransaction>) -> bool {
+    let has_begun = |transaction: &AbortedTransaction| {
+        transaction.producer_id == header.producer_id && transaction.first_offset <= header.last_offset()
+    };
+    if header.is_control() {
+        aborted.retain(|transaction| !has_begun(transaction));
+    }
+    header.is_transactional() && aborted.iter().any(has_begun)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,22 +96,16 @@ impl OutcomeSearch {
     fn take_stable(&mut self, batches: impl Iterator<Item = Batch>, mut aborted: Vec<AbortedTransaction>) {
         for batch in batches {
             let header = batch.header();
-            let has_begun = |transaction: &AbortedTransaction| {
-                transaction.producer_id == header.producer_id
-                    && transaction.first_offset <= header.last_offset()
+            let outcome = if is_aborted(header, &mut aborted) {
+                TransactionOutcome::Aborted
+            } else {
+                TransactionOutcome::Committed
             };
-            if header.is_control() {
-                aborted.retain(|transaction| !has_begun(transaction));
-            }
             while let Some(record) = self.pending.first_entry()
                 && *record.key() <= header.last_offset()
             {
                 let (offset, _) = record.remove_entry();
                 if offset >= header.base_offset {
-                    let outcome = match aborted.iter().any(has_begun) {
-                        true => TransactionOutcome::Aborted,
-                        false => TransactionOutcome::Committed,
-                    };
                     self.outcomes.insert(offset, outcome);
                 }
             }
