@@ -272,7 +272,7 @@ fn a_topic_is_trimmed_only_on_execute_and_never_beyond_its_end() {
 
 #[test]
 fn the_advice_for_trimming_a_compacted_topic_gives_it_no_retention() {
-    let broker = Broker::start(&["log.retention.bytes=1000000"]);
+    let broker = broker();
     says(&broker, "topic create t --config cleanup.policy=compact");
     takes(&broker, "produce t --key-separator :", "a:1\nb:2\n");
     let trim = "topic trim t --before-offset 1 --execute";
@@ -397,6 +397,35 @@ fn decoded_records_are_copied_with_their_keys_tombstones_and_damaged_values() {
     takes(&broker, "produce to --format json --encode", &lines);
     let bytes = |topic: &str| all(&broker, &format!(r"{topic} --null - -f %k{{hex}}:%v{{hex}}\n"));
     assert_eq!(bytes("to"), bytes("from"));
+}
+
+#[cfg(feature = "registry")]
+#[test]
+fn an_export_does_not_bring_its_schema_ids_into_another_cluster() {
+    let source = broker();
+    takes(&source, "schema register t-value", "\"long\"");
+    takes(&source, "produce t --encode", "100");
+    let other = broker();
+    takes(&other, "schema register first-value", "\"string\"");
+    takes(&other, "schema register t-value", "\"long\"");
+
+    let export = all(&source, "t --format json");
+    for words in ["produce t --format json", "produce t --format json --encode"] {
+        let reported = refuses(&other, words, &export);
+        assert!(
+            reported.contains("has a value with a schema id of cluster"),
+            "{reported}"
+        );
+    }
+    takes(
+        &other,
+        "produce t --format json --encode",
+        &all(&source, "t --format json --decode"),
+    );
+    assert_eq!(all(&other, "t --decode"), "100\n");
+
+    takes(&other, "produce bytes --format json --keep-schema-ids", &export);
+    assert_eq!(all(&other, "bytes -f %v{hex}"), all(&source, "t -f %v{hex}"));
 }
 
 #[cfg(feature = "registry")]

@@ -6,7 +6,7 @@
  * @typedef {{ name: Content, value: Content | null }} Header
  * @typedef {{ partition: number, offset: number, time: number | null, key?: Content | null, value?: Content | null,
  *   headers?: Header[], headers_left_out?: number, problem?: string, transaction?: string }} Found
- * @typedef {{ records: Found[], ended_by: string, at: string }} Answer
+ * @typedef {{ records: Found[], ended_by: string, at: string, cluster: string }} Answer
  */
 
 /** A browser keeps the whole file in memory. */
@@ -70,13 +70,13 @@ export async function gather(read, whole, most) {
   while (answer?.ended_by !== "end" && records.length < most) {
     answer = await read({ at: answer?.at, limit: Math.min(500, most - records.length) });
     for (const listed of answer.records) {
-      if (characters > CHARACTERS_MAX) return { records, hasAll: false };
+      if (characters > CHARACTERS_MAX) return { records, cluster: answer.cluster, hasAll: false };
       const record = isCut(listed) ? await whole(listed) : listed;
       characters += JSON.stringify(record).length;
       records.push(record);
     }
   }
-  return { records, hasAll: answer?.ended_by === "end" };
+  return { records, cluster: answer?.cluster, hasAll: answer?.ended_by === "end" };
 }
 
 /** @param {Content | null | undefined} content */
@@ -110,8 +110,9 @@ const COLUMNS = ["partition", "offset", "time", "key", "value", "headers", "key_
 /**
  * @param {Found[]} records
  * @param {string} kind `csv` or `json`
+ * @param {string} [cluster] The id of their cluster. `klamm produce` refuses the ids of schemas in any other.
  */
-export function file(records, kind) {
+export function file(records, kind, cluster) {
   const rows = records.map((record) => {
     const { partition, offset, key, value, headers = [] } = record;
     const time = record.time === null ? null : new Date(record.time).toJSON();
@@ -128,6 +129,7 @@ export function file(records, kind) {
     const { key, value } = records[number];
     if (key?.framed) members.push(["key_framed", JSON.stringify(key.framed)]);
     if (value?.framed) members.push(["value_framed", JSON.stringify(value.framed)]);
+    if (cluster) members.push(["cluster", JSON.stringify(cluster)]);
     return members;
   }));
 }

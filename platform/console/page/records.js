@@ -102,8 +102,8 @@ function save({ api, topic, signal, query: asked }, wanted) {
     const get = (values) => ask(`${api}/records${query(values)}`, { signal: AbortSignal.any([signal, closed.signal]) });
     const read = (changes) => get({ ...wanted, ...readOptions(asked), from: wanted.from === "now" ? "" : wanted.from, ...changes });
     const whole = async (record) => (await get({ partition: record.partition, offset: record.offset, whole: true, ...readOptions(asked) })).records.find(({ offset }) => offset === record.offset) ?? record;
-    const { records, hasAll } = await gather(read, whole, Number(form.get("most")));
-    save(`${topic.name}.${form.get("format")}`, file(records, form.get("format")));
+    const { records, cluster, hasAll } = await gather(read, whole, Number(form.get("most")));
+    save(`${topic.name}.${form.get("format")}`, file(records, form.get("format"), cluster));
     const all = count(records.length, t`record`, t`records`);
     const gap = missing(topic, wanted) || missing(await ask(api, { signal }), wanted);
     say([hasAll ? t`Exported: ${all}.` : t`Exported: ${all}. More records match.`, gap].filter(Boolean).join(" "));

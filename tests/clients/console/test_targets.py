@@ -47,7 +47,9 @@ def test_produce_takes_an_export(console, open_page):
     records = [{"key_hex": "ff", "value": '{\n "a": 1.10\n}', "headers": [{"name": "h", "value_hex": "00"}]}, {"key": "7", "value": None}]
     console.klamm("produce", "exported", "--format", "json", given="\n".join(map(json.dumps, records)))
     page.goto(f"{console.url}/topics/exported")
-    console.klamm("produce", "imported", "--format", "json", given=exported(page, "json"))
+    export = exported(page, "json")
+    console.klamm("produce", "imported", "--format", "json", given=export)
+    assert {record["cluster"] for record in json.loads(export)} == {page.request.get(f"{console.url}/api/v1/cluster").json()["id"]}
     assert len(consumed(console, "exported")) == 3
     assert consumed(console, "imported") == consumed(console, "exported")
 

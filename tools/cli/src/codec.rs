@@ -35,6 +35,15 @@ impl Field {
         }
     }
 
+    /// Whether a key or value with these headers seems to name its schema by a number, which only its own registry can
+    /// resolve. A GUID stands for the same schema everywhere. Other binary data can look the same.
+    pub(crate) fn has_schema_id(self, content: Option<&[u8]>, headers: &[(Str, Option<Bytes>)]) -> bool {
+        let header = headers.iter().rfind(|(name, _)| *name == self.header());
+        let named = header.and_then(|(_, value)| value.as_deref()).or(content);
+        let id = named.and_then(|bytes| bytes.strip_prefix(&[0])?.first_chunk::<4>());
+        content.is_some() && id.is_some_and(|id| i32::from_be_bytes(*id) > 0)
+    }
+
     /// The header that may name its schema.
     fn header(self) -> Str {
         Str::from_static(match self {

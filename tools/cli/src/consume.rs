@@ -142,6 +142,7 @@ pub(crate) async fn run(arguments: Consume) -> Result<(), Failure> {
     let mut output = Output::new(
         &arguments,
         arguments.decode.then(|| Codec::open(&cluster)).transpose()?,
+        cluster.metadata().cluster_id.clone(),
         limits,
     );
     if arguments.until_end && arguments.isolation_level == Isolation::ReadCommitted {
@@ -285,6 +286,7 @@ struct Output<'a> {
     /// `None` for JSON.
     template: Option<Template>,
     codec: Option<Codec>,
+    cluster_id: Option<Str>,
     /// Where each partition ends, with `--until`.
     limits: Option<Offsets>,
     /// Where each partition ended at the start, with `--until-end`. An open transaction may end the reading before that.
@@ -300,7 +302,12 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    fn new(arguments: &Consume, codec: Option<Codec>, limits: Option<Offsets>) -> Output<'_> {
+    fn new(
+        arguments: &Consume,
+        codec: Option<Codec>,
+        cluster_id: Option<Str>,
+        limits: Option<Offsets>,
+    ) -> Output<'_> {
         let plain = || Template::plain(arguments.key_separator.as_deref());
         let has_end = arguments.ends_at_offsets() || arguments.max_messages.is_some();
         Output {
@@ -308,6 +315,7 @@ impl Output<'_> {
             template: (arguments.format == OutputFormat::Plain)
                 .then(|| arguments.template.clone().unwrap_or_else(plain)),
             codec,
+            cluster_id,
             limits,
             ends: Offsets::new(),
             undecoded: 0,
@@ -400,7 +408,7 @@ impl Sink for Output<'_> {
             }
             match &self.template {
                 Some(template) => template.write(record, &self.arguments.null, &mut self.buffer)?,
-                None => json_record::write(record, &decoded, &mut self.buffer)?,
+                None => json_record::write(record, &decoded, self.cluster_id.as_deref(), &mut self.buffer)?,
             }
             if self.buffer.len() >= WRITE_BYTES {
                 self.flush()?;

@@ -13,11 +13,17 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::binary::Encoding;
-use crate::codec::Decoded;
+use crate::codec::{Decoded, Field};
 use crate::kcat_record;
 
-/// Appends a record, and a line end. `decoded` has the results of decoding its key and its value.
-pub(crate) fn write(record: &ConsumedRecord, decoded: &[Decoded; 2], out: &mut Vec<u8>) -> io::Result<()> {
+/// Appends a record, and a line end. `decoded` has the results of decoding its key and its value. A record with
+/// the id of a schema names its `cluster`, since that id may stand for another schema elsewhere.
+pub(crate) fn write(
+    record: &ConsumedRecord,
+    decoded: &[Decoded; 2],
+    cluster: Option<&str>,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
     out.extend_from_slice(b"{\"topic\":");
     serde_json::to_writer(&mut *out, &*record.topic)?;
     let (partition, offset, timestamp) = (record.partition, record.offset, record.timestamp_ms);
@@ -34,7 +40,14 @@ pub(crate) fn write(record: &ConsumedRecord, decoded: &[Decoded; 2], out: &mut V
         write_bytes("value", value.as_deref(), out)?;
         out.push(b'}');
     }
-    out.write_all(b"]}\n")
+    out.push(b']');
+    let has_schema_id = Field::Key.has_schema_id(record.key.as_deref(), &record.headers)
+        || Field::Value.has_schema_id(record.value.as_deref(), &record.headers);
+    if let Some(cluster) = cluster.filter(|_| has_schema_id) {
+        out.extend_from_slice(b",\"cluster\":");
+        serde_json::to_writer(&mut *out, cluster)?;
+    }
+    out.write_all(b"}\n")
 }
 
 fn write_decoded(name: &str, bytes: Option<&[u8]>, decoded: &Decoded, out: &mut Vec<u8>) -> io::Result<()> {
@@ -78,6 +91,8 @@ pub(crate) struct JsonRecord {
     pub record: ProducerRecord,
     pub key: Option<Content>,
     pub value: Option<Content>,
+    /// The id of the cluster that it was exported from.
+    pub cluster: Option<String>,
 }
 
 /// A key or a value.
@@ -109,6 +124,7 @@ struct Members<'a> {
     value_schema_id: Option<i32>,
     #[serde(borrow)]
     headers: Option<&'a RawValue>,
+    cluster: Option<String>,
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
     #[serde(rename = "key_error")]
@@ -178,6 +194,7 @@ impl JsonRecord {
             },
             key: Content::exported(key, members.key_format.as_deref(), members.key_framed)?,
             value: Content::exported(value, members.value_format.as_deref(), members.value_framed)?,
+            cluster: members.cluster,
         })
     }
 
@@ -194,6 +211,7 @@ impl JsonRecord {
             key: record.key.take().map(content),
             value: record.value.take().map(content),
             record,
+            cluster: None,
         })
     }
 }
@@ -342,7 +360,9 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<ProducerRecord, String> {
-        let JsonRecord { record, key, value } = JsonRecord::parse(text.as_bytes())?;
+        let JsonRecord {
+            record, key, value, ..
+        } = JsonRecord::parse(text.as_bytes())?;
         Ok(ProducerRecord {
             key: Content::plain(key, "key")?,
             value: Content::plain(value, "value")?,
@@ -374,7 +394,7 @@ mod tests {
                 headers: vec![("h".into(), content), ("h".into(), None)],
             };
             let mut line = Vec::new();
-            write(&record, &Default::default(), &mut line).unwrap();
+            write(&record, &Default::default(), None, &mut line).unwrap();
             let read = read(std::str::from_utf8(&line).unwrap()).unwrap();
             assert_eq!(
                 (&*read.topic, read.partition, read.timestamp_ms),
@@ -384,6 +404,34 @@ mod tests {
                 (read.key, read.value, read.headers),
                 (record.key, record.value, record.headers)
             );
+        }
+    }
+
+    #[test]
+    fn only_a_record_with_the_id_of_a_schema_names_its_cluster() {
+        let guid = vec![1; 17];
+        for (value, header, is_named) in [
+            (vec![0, 0, 0, 0, 7, 9], None, true),
+            (vec![9], Some(vec![0, 0, 0, 0, 7]), true),
+            (vec![0, 0, 0, 0, 7, 9], Some(guid), false),
+            (7_i64.to_be_bytes().to_vec(), None, false),
+            (7_i32.to_be_bytes().to_vec(), None, false),
+            (b"plain".to_vec(), None, false),
+        ] {
+            let header = header.map(|id: Vec<u8>| (Str::from("__value_schema_id"), Some(Bytes::from(id))));
+            let record = ConsumedRecord {
+                topic: "t".into(),
+                partition: 0,
+                offset: 0,
+                timestamp_ms: 0,
+                key: None,
+                value: Some(Bytes::copy_from_slice(&value)),
+                headers: Vec::from_iter(header),
+            };
+            let mut line = Vec::new();
+            write(&record, &Default::default(), Some("c"), &mut line).unwrap();
+            let cluster = JsonRecord::parse(&line).unwrap().cluster;
+            assert_eq!(cluster.as_deref(), is_named.then_some("c"), "{value:?}");
         }
     }
 

@@ -101,6 +101,9 @@ struct Records {
     /// With --format json: partition by key, and ignore the partitions in the input.
     #[arg(long, conflicts_with = "partition")]
     repartition: bool,
+    /// With --format json: write the schema ids of another cluster's export as they are, because both have the same schemas.
+    #[arg(long)]
+    keep_schema_ids: bool,
 }
 
 /// Fills a record from a line. An error names the defect, as the end of a sentence that begins with "the line has".
@@ -206,6 +209,7 @@ struct Writer<'a> {
     /// What all records have in common.
     empty: ProducerRecord,
     codec: Option<Codec>,
+    cluster_id: Option<Str>,
     /// The longest line that can become a record of the topic, in bytes.
     longest: usize,
     /// The number of the present line.
@@ -255,6 +259,7 @@ impl<'a> Writer<'a> {
             producer,
             empty,
             codec,
+            cluster_id: cluster.metadata().cluster_id.clone(),
             longest,
             lines: 0,
             is_array: false,
@@ -356,7 +361,10 @@ impl<'a> Writer<'a> {
             mut record,
             key,
             value,
+            cluster,
         } = JsonRecord::parse(line).map_err(|problem| wrong(self, problem))?;
+        let other_cluster = cluster
+            .filter(|id| !self.arguments.keep_schema_ids && self.cluster_id.as_deref() != Some(id.as_str()));
         let common = self.empty.clone();
         record.topic = common.topic;
         record.partition = common
@@ -382,8 +390,14 @@ impl<'a> Writer<'a> {
                     self.encode(&mut record, field, &json).await?
                 }
                 content => {
-                    *field.of(&mut record) =
+                    let bytes =
                         Content::plain(content, field.name()).map_err(|problem| wrong(self, problem))?;
+                    if let Some(other) = &other_cluster
+                        && field.has_schema_id(bytes.as_deref(), &record.headers)
+                    {
+                        return Err(self.wrong(&foreign_schema_id(field, other)));
+                    }
+                    *field.of(&mut record) = bytes;
                 }
             }
         }
@@ -430,6 +444,20 @@ impl<'a> Writer<'a> {
             None => format!("line {number} {problem}\nthe lines before it were written"),
         })
     }
+}
+
+/// The refusal of a key or value from another cluster, as the end of a sentence about its line.
+fn foreign_schema_id(field: Field, cluster: &str) -> String {
+    let option = match field {
+        Field::Key => "--encode-key",
+        Field::Value => "--encode",
+    };
+    format!(
+        "has a {} with a schema id of cluster {cluster}, which may stand for another schema here\n\
+         register the schema here, and add {option}; an export by `klamm consume` needs --decode for that\n\
+         if both clusters have the same schema ids, or these bytes have no schema, add --keep-schema-ids",
+        field.name()
+    )
 }
 
 /// Takes the bytes before the first `separator`, which is not empty, and leaves those after it.

@@ -236,6 +236,7 @@ impl Seed {
             mut record,
             key,
             value,
+            cluster,
         } = JsonRecord::parse(record.json(&self.text).as_bytes())?;
         if record.topic.is_empty() {
             return Err("it has no `topic`".to_owned());
@@ -255,7 +256,17 @@ impl Seed {
                 (Some(Content::Decoded(_)), None) => {
                     return Err(format!("the seed has no schema {subject} for it"));
                 }
-                (content, _) => *field.of(&mut record) = Content::plain(content, field.name())?,
+                (content, _) => {
+                    let bytes = Content::plain(content, field.name())?;
+                    if cluster.is_some() && field.has_schema_id(bytes.as_deref(), &record.headers) {
+                        return Err(format!(
+                            "its {} has a schema id of another cluster: export it decoded and add the schema {subject} to the \
+                             seed, or remove `cluster` to keep the id",
+                            field.name()
+                        ));
+                    }
+                    *field.of(&mut record) = bytes;
+                }
             }
         }
         Ok(record)

@@ -129,6 +129,7 @@ pub(crate) async fn read(
     };
     let topic = Str::from(name);
     let unread = unread(&visitor.admin, &topic, &params, order).await?;
+    let cluster_id = visitor.admin.cluster().metadata().cluster_id.clone();
     let mut reader = RangeReader {
         cluster: visitor.admin.cluster().clone(),
         decoders: Decoders {
@@ -149,7 +150,7 @@ pub(crate) async fn read(
     let work = spawn_blocking(move || {
         let response = runtime.block_on(list(&mut reader, unread, params.limit()));
         drop(turn);
-        response.map(|list| list.into_json(order))
+        response.map(|list| list.into_json(order, cluster_id.as_deref()))
     });
     let response = work.await.map_err(|_| ApiError::busy())?;
     Ok(Json(response?))
@@ -163,13 +164,13 @@ struct RecordList {
 }
 
 impl RecordList {
-    fn into_json(self, order: Order) -> Value {
+    fn into_json(self, order: Order, cluster_id: Option<&str>) -> Value {
         let order = match order {
             Order::NewestFirst => "newest",
             Order::OldestFirst => "oldest",
         };
         let records: Vec<Value> = self.rows.into_iter().map(|row| row.json).collect();
-        json!({ "records": records, "order": order, "ended_by": self.ended_by, "at": self.at })
+        json!({ "records": records, "order": order, "ended_by": self.ended_by, "at": self.at, "cluster": cluster_id })
     }
 }
 

@@ -138,7 +138,7 @@ impl LostArgs {
         let mut out = BufWriter::new(io::stdout());
         let print = async |record: ConsumedRecord| {
             let mut line = Vec::new();
-            json_record::write(&record, &Default::default(), &mut line)?;
+            json_record::write(&record, &Default::default(), None, &mut line)?;
             Ok(out.write_all(&line)?)
         };
         let reader = LossReader::read_all(&losses, selection.include_open, print).await?;
