@@ -32,7 +32,7 @@ class Klamms(brokers.Cluster):
     def __init__(self):
         parts = {f"klamm.{part}.listeners": "" for part in ("admin", "connect", "registry", "sql")}
         # Kafka's defaults, so that both sides describe the same settings.
-        super().__init__(base=brokers.SETTINGS, **parts, **SETTINGS, **{"klamm.cluster.safe.defaults": "false"})
+        super().__init__(base=brokers.SETTINGS, **parts, **SETTINGS, **{"default.replication.factor": 1, "min.insync.replicas": 1})
         self.controller = f"127.0.0.1:{self.controllers[1]}"
         self.kill_third, self.start_third = self.nodes[3].kill9, self.nodes[3].start
 

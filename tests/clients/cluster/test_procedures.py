@@ -188,7 +188,6 @@ class Operator:
         self.start((2, 3), 3)
         self.settle()
         self.run("cluster", "balance", "--replication-factor", "3", "--execute")
-        self.run("config", "set", "--all-brokers", "klamm.cluster.safe.defaults=true")
 
     def shrink(self) -> None:
         self.run("cluster", "drain", "4", "--execute")

@@ -235,12 +235,20 @@ def test_nodes_restore_at_their_first_start_and_not_after_the_loss_of_a_disk(sit
 
 def test_a_node_that_starts_late_restores_the_partitions_that_only_it_has(sites, monkeypatch):
     site = sites()
-    site.write("t", range(3))
-    # With this setting in the backup, the topic keeps its one replica, on node 1.
-    klamm("config", "set", "--all-brokers", "klamm.cluster.safe.defaults=true", "--bootstrap", site.original.bootstrap)
-    site.sync()
+    # Only the backup of three brokers keeps a topic's one replica.
     site.original.kill9()
-    monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--new-ticket')}")
+    old = three(site, **site.store.settings, **{"klamm.storage.backup": "true"})
+    old = start_all(site, [{**own, "log.dirs": site.folder / f"old-{node}"} for node, own in enumerate(old)])
+    site.original = old[0]
+    topics = [NewTopic("t", 1, replica_assignment=[[1]]), NewTopic("spread", 1, 3)]
+    for created in (admin := Admin(old)).create_topics(topics).values():
+        created.result(60)
+    site.write("t", range(3))
+    site.sync()
+    cluster_id = admin.list_topics().cluster_id
+    for node in old:
+        node.kill9()
+    monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--cluster-id', cluster_id, '--new-ticket')}")
     late, *others = three(site, **site.store.settings, **{"klamm.storage.backup": "true"})
     bootstrap = start_all(site, others)[0].bootstrap
     eventually(lambda: "partition 0 of t: it is left out" in klamm("storage", "--bootstrap", bootstrap), "a backup without it", 120)

@@ -3,7 +3,6 @@
 import fcntl
 import json
 import os
-import re
 import signal
 import struct
 import subprocess
@@ -87,15 +86,19 @@ def postgres():
     server.remove()
 
 
-def test_plain_records_survive_once_the_metric_shows_none_unsynced(machine):
-    create(machine.client, "events", 1)
-    machine.client.produce("events", [Record(partition=0, value=b"x")] * 100)
-    eventually(lambda: re.search(r"\nklamm_unsynced_age_seconds [0.]+\n", machine.http("admin", "/metrics")), "the background sync")
+def test_acknowledged_and_read_records_survive(machine):
+    for topic, acks in ("acknowledged", "all"), ("read", 1):
+        create(machine.client, topic, 1)
+        producer = Producer({"bootstrap.servers": machine.broker.bootstrap, "acks": acks})
+        for _ in range(100):
+            producer.produce(topic, b"x")
+        assert producer.flush(60) == 0
+    assert len(machine.values("read", 100)) == 100
     machine.cut_power_and_start()
-    assert machine.values("events", 100) == [b"x"] * 100
+    assert [machine.values(topic, 100) for topic in ("acknowledged", "read")] == [[b"x"] * 100] * 2
 
 
-def test_a_running_producer_and_our_consumer_go_on_and_health_names_the_topic(machine, tmp_path):
+def test_a_running_producer_and_our_consumer_go_on_and_health_reports_no_loss(machine, tmp_path):
     topic, output = create(machine.client, "jobs", 1), tmp_path / "consumed"
     producer = Producer({"bootstrap.servers": machine.broker.bootstrap, "enable.idempotence": True, "reconnect.backoff.max.ms": 500})
 
@@ -108,11 +111,7 @@ def test_a_running_producer_and_our_consumer_go_on_and_health_names_the_topic(ma
     with output.open("w") as file, subprocess.Popen(command, stdout=file) as consumer:
         try:
             send("old", 10)
-            machine.write_back("jobs-0/*.log")
-            eventually(lambda: output.read_text().count("old") == 10, "the synced records")
-            send("last", 40)
-            eventually(lambda: output.read_text().count("last") == 40, "the unsynced records")
-            # The new records have to pass its position before it fetches again.
+            eventually(lambda: output.read_text().count("old") == 10, "the first records")
             consumer.send_signal(signal.SIGSTOP)
             machine.cut_power_and_start()
             send("new", 60)
@@ -120,7 +119,8 @@ def test_a_running_producer_and_our_consumer_go_on_and_health_names_the_topic(ma
             eventually(lambda: output.read_text().count("new") == 60, "all new records")
         finally:
             consumer.kill()
-    eventually(lambda: re.search(r"KlammConsumersMayHaveSkipped.*jobs", machine.http("admin", "/health"), re.DOTALL), "the topic in /health")
+    assert machine.values(topic, 70) == [b"old"] * 10 + [b"new"] * 60
+    assert "KlammConsumersMayHaveSkipped" not in machine.http("admin", "/health")
 
 
 def test_a_committed_transaction_survives_whole(machine):

@@ -379,7 +379,7 @@ def test_clusters(reader):
     reader.run("nodes=")
     first, second = reader.take("klamm.cluster.grow"), reader.take("--node 2")
     nodes = three_nodes(reader, first, lambda node: second.replace("--node 2", f"--node {node}"))
-    reader.through("safe.defaults")
+    reader.through("balance --replication-factor 3")
     nodes[0].kill()
     reader.wait("klamm consume events --from-beginning --until-end", "grown")
 
