@@ -47,7 +47,7 @@ use crate::segment::{
 };
 use crate::sidecars::{SegmentExtent, SegmentLayout};
 use crate::sys::{File, Fs, Mode, shortage};
-use crate::transactions;
+use crate::transactions::{self, AbortedIndex, TxnIndexChecksum};
 
 /// Batches are read, and collected for writing, in chunks of about this size.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -62,7 +62,7 @@ pub struct CompactJob {
     /// into one segment.
     pub(crate) groups: Vec<Vec<SegmentExtent>>,
     /// All segments whose index has aborted transactions: the marker may lie far after the records.
-    pub(crate) aborted_in: Vec<SegmentExtent>,
+    pub(crate) aborted_in: Vec<AbortedIndex>,
     /// The first offset that no compaction has seen.
     pub(crate) first_dirty: i64,
     /// The offset behind the last segment.
@@ -191,13 +191,8 @@ impl CompactJob {
 
     fn aborted(&self) -> io::Result<AbortedByMarker> {
         let mut aborted = Vec::new();
-        for extent in &self.aborted_in {
-            match extent.segment.txn_index.open(&*self.fs, Mode::Read) {
-                Ok(file) => transactions::read_all(&*file, &mut aborted)?,
-                // Without the index, aborted records would replace committed ones.
-                Err(error) if extent.segment.is_marked_aborted(&*self.fs)? => return Err(error),
-                Err(error) => ignore_not_found(Err(error))?,
-            }
+        for index in &self.aborted_in {
+            index.read(&*self.fs, |ended| aborted.push(ended))?;
         }
         Ok(by_marker(aborted))
     }
@@ -395,7 +390,7 @@ impl CleanedSegmentWriter {
         indexer.seal(&mut self.time_index);
         self.layout.index_len = self.index.len() as u64;
         self.layout.time_index_len = self.time_index.len() as u64;
-        self.layout.txn_index_len = self.txn_index.len() as u64;
+        self.layout.txn_index.add(&self.txn_index);
         let indexes = [
             (INDEX, self.index),
             (TIME_INDEX, self.time_index),
@@ -507,17 +502,17 @@ impl MergedSegments {
 fn put_txn_index(fs: &dyn Fs, directory: &Path, base_offset: i64) -> io::Result<()> {
     let path = directory.join(segment::file_name(base_offset, TXN_INDEX));
     let made = path.with_file_name(format!("{}{CLEANED}", segment::file_name(base_offset, TXN_INDEX)));
-    let is_empty = match fs.open(&made, Mode::Read) {
-        Ok(file) => file.is_empty()?,
+    let checksum = match fs.open(&made, Mode::Read) {
+        Ok(file) => TxnIndexChecksum::of(&*file)?,
         Err(error) => return ignore_not_found(Err(error)),
     };
-    if is_empty {
-        segment::set_aborted_mark(fs, directory, base_offset, false)?;
+    if checksum.len == 0 {
+        checksum.store(fs, directory, base_offset)?;
         ignore_not_found(fs.remove(&path))?;
         fs.remove(&made)
     } else {
         fs.rename(&made, &path)?;
-        segment::set_aborted_mark(fs, directory, base_offset, true)
+        checksum.store(fs, directory, base_offset)
     }
 }
 

@@ -5,7 +5,7 @@
 //! 00000000000000004711.index       see `index`
 //! 00000000000000004711.timeindex   see `index`
 //! 00000000000000004711.txnindex    see `transactions`; only where a transaction was aborted
-//! 00000000000000004711.aborted     empty; shows that the segment needs its `.txnindex`
+//! 00000000000000004711.aborted     see `transactions`; the checksum of the `.txnindex`
 //! 00000000000000004711.snapshot    see `producers`; the state up to offset 4711
 //! ```
 
@@ -13,6 +13,8 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
 
 use crate::files::{LazyFile, PartitionDir};
 use crate::index::IndexPart;
@@ -22,7 +24,7 @@ pub(crate) const LOG: &str = ".log";
 pub(crate) const INDEX: &str = ".index";
 pub(crate) const TIME_INDEX: &str = ".timeindex";
 pub(crate) const TXN_INDEX: &str = ".txnindex";
-/// Klamm's own empty file beside a `.txnindex` with entries. Most segments have no such index, so only this mark shows that
+/// Klamm's own file beside a `.txnindex` with entries. Most segments have no such index, so only this mark shows that
 /// one is missing. It is never synced: recovery sets it again, and one too many only costs a rebuild of the index.
 pub(crate) const ABORTED: &str = ".aborted";
 pub(crate) const SNAPSHOT: &str = ".snapshot";
@@ -181,22 +183,24 @@ impl Segment {
         for file in self.files() {
             ignore_not_found(fs.remove(&self.directory.path().join(marked(file, mark))))?;
         }
-        set_aborted_mark(fs, &self.directory.path(), self.base_offset, false)
+        set_aborted_mark(fs, &self.directory.path(), self.base_offset, None)
     }
 }
 
-/// Creates or removes the [`ABORTED`] mark of a segment. A full disk goes without it.
+/// Overwrites the beginning of a segment's [`ABORTED`] mark, or removes the mark without `content`. A full disk goes
+/// without it.
 pub(crate) fn set_aborted_mark(
     fs: &dyn Fs,
     directory: &Path,
     base_offset: i64,
-    is_set: bool,
+    content: Option<Bytes>,
 ) -> io::Result<()> {
     let path = directory.join(file_name(base_offset, ABORTED));
-    if !is_set {
+    let Some(content) = content else {
         return ignore_not_found(fs.remove(&path));
-    }
-    match fs.open(&path, Mode::Create) {
+    };
+    let file = fs.open(&path, Mode::Create);
+    match file.and_then(|file| file.write_at(0, &[content])) {
         Err(error) if shortage(&error).is_none() => Err(error),
         _ => Ok(()),
     }

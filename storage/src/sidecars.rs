@@ -12,6 +12,7 @@ use crate::index::{self, Indexer, OffsetIndex, TimeIndex, TimestampOffset};
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{Segment, ignore_not_found};
 use crate::sys::{self, File, Fs, Mode};
+use crate::transactions::TxnIndexChecksum;
 
 /// Read-ahead for reading headers.
 pub(crate) const HEADER_READ_AHEAD: usize = 8 * 1024;
@@ -40,7 +41,7 @@ pub(crate) struct SegmentLayout {
     pub(crate) size: u64,
     pub(crate) index_len: u64,
     pub(crate) time_index_len: u64,
-    pub(crate) txn_index_len: u64,
+    pub(crate) txn_index: TxnIndexChecksum,
     pub(crate) indexer: Indexer,
     /// Max timestamp of the first batch; time-based rolling counts from it.
     pub(crate) first_timestamp_ms: Option<i64>,
@@ -52,7 +53,7 @@ impl SegmentLayout {
             size: 0,
             index_len: 0,
             time_index_len: 0,
-            txn_index_len: 0,
+            txn_index: TxnIndexChecksum::default(),
             indexer: Indexer::new(base_offset),
             first_timestamp_ms: None,
         }
@@ -261,7 +262,7 @@ pub(crate) fn segment_info(fs: &dyn Fs, extent: &SegmentExtent) -> io::Result<Se
     let time_index = segment.time_index.open(fs, Mode::Create)?;
     layout.time_index_len = time_index.len()?;
     match segment.txn_index.open(fs, Mode::Write) {
-        Ok(file) => layout.txn_index_len = file.len()?,
+        Ok(file) => layout.txn_index = TxnIndexChecksum::of(&*file)?,
         Err(error) => ignore_not_found(Err(error))?,
     }
     let last = TimeIndex::new(&*time_index, base_offset)?

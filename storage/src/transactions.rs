@@ -7,18 +7,34 @@
 //!  10  8  first offset of the transaction
 //!  18  8  last offset: that of the abort marker, which lies in this segment
 //!  26  8  last stable offset: no transaction was open below it once this one had ended
+//!
+//! NNN.aborted    Klamm's own; empty if a release up to 0.6.0 has created it
+//!   0  8  a length of the index
+//!   8  4  CRC-32C of the index up to that length
 //! ```
+//!
+//! Kafka's index has no checksum, and a changed entry shows aborted records or hides committed ones. So an open log keeps
+//! the checksum of each index in memory, and every reader compares it. Recovery compares the one in `NNN.aborted`, and
+//! builds the index again if it differs. A checksum that a crash or another release has left behind costs only that.
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
+use crc_fast::{CrcAlgorithm, Digest};
 
+use crate::check::{DamagedSegment, LogDamage, SegmentError};
 use crate::producers::EndedTransaction;
-use crate::sys::{File, read_exact_at};
+use crate::read_error::ReadError;
+use crate::segment::{self, ABORTED, ignore_not_found};
+use crate::sidecars::SegmentExtent;
+use crate::sys::{File, Fs, Mode, read_exact_at};
 
 pub(crate) const TXN_ENTRY: u64 = ENTRY as u64;
 const ENTRY: usize = 34;
+/// The size of a mark with a checksum.
+const MARK_BYTES: usize = 12;
 /// Entries that are read at a time.
 const CHUNK_ENTRIES: usize = 256;
 
@@ -31,29 +47,144 @@ pub struct AbortedTransaction {
     pub producer_id: i64,
 }
 
-/// Calls `with` for the version and the content of each entry, until it returns false.
-fn walk(file: &dyn File, mut with: impl FnMut(i16, EndedTransaction) -> bool) -> io::Result<()> {
-    let mut left = file.len()? / TXN_ENTRY;
+/// The checksum of the first `len` bytes of an index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TxnIndexChecksum {
+    pub(crate) len: u64,
+    pub(crate) crc: u32,
+}
+
+impl TxnIndexChecksum {
+    /// The checksum of all entries in a file.
+    pub(crate) fn of(file: &dyn File) -> io::Result<TxnIndexChecksum> {
+        let mut checksum = TxnIndexChecksum::default();
+        read_chunks(file, file.len()?, |chunk| {
+            checksum.add(chunk);
+            true
+        })?;
+        Ok(checksum)
+    }
+
+    /// Continues the checksum with the next bytes of the index.
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!self.crc));
+        digest.update(bytes);
+        self.crc = u32::try_from(digest.finalize()).expect("a CRC-32C has 32 bits");
+        self.len += bytes.len() as u64;
+    }
+
+    /// Whether the file begins with the entries that have this checksum. Calls `with` for each of them meanwhile.
+    pub(crate) fn matches(self, file: &dyn File, mut with: impl FnMut(EndedTransaction)) -> io::Result<bool> {
+        let mut found = TxnIndexChecksum::default();
+        read_chunks(file, self.len.min(file.len()?), |chunk| {
+            found.add(chunk);
+            entries(chunk).for_each(|(_, ended)| with(ended));
+            true
+        })?;
+        Ok(found == self)
+    }
+
+    /// The checksum in a segment's [`ABORTED`] mark; `None` if the mark is missing or has none.
+    pub(crate) fn load(
+        fs: &dyn Fs,
+        directory: &Path,
+        base_offset: i64,
+    ) -> io::Result<Option<TxnIndexChecksum>> {
+        let path = directory.join(segment::file_name(base_offset, ABORTED));
+        let file = match fs.open(&path, Mode::Read) {
+            Ok(file) => file,
+            Err(error) => return ignore_not_found(Err(error)).map(|()| None),
+        };
+        let mut content = [0u8; MARK_BYTES];
+        if file.read_at(0, &mut content)? < MARK_BYTES {
+            return Ok(None);
+        }
+        let mut content = content.as_slice();
+        Ok(Some(TxnIndexChecksum {
+            len: content.get_u64(),
+            crc: content.get_u32(),
+        }))
+    }
+
+    /// Writes the checksum into a segment's [`ABORTED`] mark, or removes the mark of an index without entries.
+    pub(crate) fn store(self, fs: &dyn Fs, directory: &Path, base_offset: i64) -> io::Result<()> {
+        let content = [&self.len.to_be_bytes()[..], &self.crc.to_be_bytes()[..]].concat();
+        let content = (self.len > 0).then(|| Bytes::from(content));
+        segment::set_aborted_mark(fs, directory, base_offset, content)
+    }
+}
+
+/// The written entries in the index of an open log's segment, for a thread that may block.
+pub(crate) struct AbortedIndex {
+    pub(crate) extent: SegmentExtent,
+    pub(crate) checksum: TxnIndexChecksum,
+}
+
+impl AbortedIndex {
+    /// Calls `with` for each entry. After an error, the caller has to discard them all.
+    ///
+    /// # Errors
+    /// Those of the disk, a [`DamagedSegment`], and `NotFound` if the log has changed the segment meanwhile.
+    pub(crate) fn read(&self, fs: &dyn Fs, with: impl FnMut(EndedTransaction)) -> io::Result<()> {
+        let segment = &self.extent.segment;
+        let file = segment.txn_index.open(fs, Mode::Read)?;
+        if self.checksum.matches(&*file, with)? {
+            return Ok(());
+        }
+        if !segment.is_unchanged_since(self.extent.version) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Err(io::Error::other(DamagedSegment {
+            file: segment.txn_index.path(),
+            base_offset: segment.base_offset,
+            reason: "its checksum is wrong".to_owned(),
+        }))
+    }
+
+    /// An error of [`AbortedIndex::read`], for a reader of the records from `from` on.
+    pub(crate) fn read_error(&self, error: io::Error, from: i64) -> ReadError {
+        match LogDamage::of(&error) {
+            Some(LogDamage { file, offset, reason }) => ReadError::Damaged { file, offset, reason },
+            None => SegmentError::from(error).at(&self.extent, from),
+        }
+    }
+
+    /// Collects the aborted transactions that touch `[from, until)`. Returns whether the search is over: nothing below an
+    /// entry's last stable offset was open, so no later entry can reach below `until` (Kafka:
+    /// `TransactionIndex.collectAbortedTxns`).
+    pub(crate) fn collect_aborted(
+        &self,
+        fs: &dyn Fs,
+        from: i64,
+        until: i64,
+        found: &mut Vec<AbortedTransaction>,
+    ) -> Result<bool, ReadError> {
+        let mut is_over = false;
+        let read = self.read(fs, |ended| {
+            if !is_over && ended.last_offset >= from && ended.first_offset < until {
+                found.push(AbortedTransaction {
+                    first_offset: ended.first_offset,
+                    producer_id: ended.producer_id,
+                });
+            }
+            is_over |= ended.last_stable_offset >= until;
+        });
+        read.map_err(|error| self.read_error(error, from))?;
+        Ok(is_over)
+    }
+}
+
+/// Calls `with` for the whole entries in the first `len` bytes, several at a time, until it returns false.
+fn read_chunks(file: &dyn File, len: u64, mut with: impl FnMut(&[u8]) -> bool) -> io::Result<()> {
+    let mut left = len / TXN_ENTRY;
     let mut position = 0;
     let mut bytes = [0; CHUNK_ENTRIES * ENTRY];
     while left > 0 {
         let count = usize::try_from(left).map_or(CHUNK_ENTRIES, |left| left.min(CHUNK_ENTRIES));
         let chunk = &mut bytes[..count * ENTRY];
         read_exact_at(file, position, chunk)?;
-        for entry in chunk.as_chunks::<ENTRY>().0 {
-            let mut entry = entry.as_slice();
-            let version = entry.get_i16();
-            let producer_id = entry.get_i64();
-            let ended = EndedTransaction {
-                producer_id,
-                first_offset: entry.get_i64(),
-                last_offset: entry.get_i64(),
-                aborted: true,
-                last_stable_offset: entry.get_i64(),
-            };
-            if !with(version, ended) {
-                return Ok(());
-            }
+        if !with(chunk) {
+            break;
         }
         left -= count as u64;
         position += chunk.len() as u64;
@@ -61,7 +192,31 @@ fn walk(file: &dyn File, mut with: impl FnMut(i16, EndedTransaction) -> bool) ->
     Ok(())
 }
 
+/// The version and the content of each entry.
+fn entries(chunk: &[u8]) -> impl Iterator<Item = (i16, EndedTransaction)> {
+    chunk.as_chunks::<ENTRY>().0.iter().map(|entry| {
+        let mut entry = entry.as_slice();
+        let version = entry.get_i16();
+        let ended = EndedTransaction {
+            producer_id: entry.get_i64(),
+            first_offset: entry.get_i64(),
+            last_offset: entry.get_i64(),
+            aborted: true,
+            last_stable_offset: entry.get_i64(),
+        };
+        (version, ended)
+    })
+}
+
+/// Calls `with` for the version and the content of each entry, until it returns false.
+fn walk(file: &dyn File, mut with: impl FnMut(i16, EndedTransaction) -> bool) -> io::Result<()> {
+    read_chunks(file, file.len()?, |chunk| {
+        entries(chunk).all(|(version, ended)| with(version, ended))
+    })
+}
+
 /// Adds all entries of one segment.
+#[cfg(test)]
 pub(crate) fn read_all(file: &dyn File, into: &mut Vec<EndedTransaction>) -> io::Result<()> {
     walk(file, |_, ended| {
         into.push(ended);
@@ -97,29 +252,6 @@ pub(crate) fn put_aborted(out: &mut Vec<u8>, ended: &EndedTransaction) {
     ] {
         out.extend(field.to_be_bytes());
     }
-}
-
-/// Collects the aborted transactions of one segment that touch `[from, until)`. Returns whether the search is over:
-/// nothing below an entry's last stable offset was open, so no later entry can reach below `until` (Kafka:
-/// `TransactionIndex.collectAbortedTxns`).
-pub(crate) fn collect_aborted(
-    file: &dyn File,
-    from: i64,
-    until: i64,
-    found: &mut Vec<AbortedTransaction>,
-) -> io::Result<bool> {
-    let mut is_over = false;
-    walk(file, |_, ended| {
-        if ended.last_offset >= from && ended.first_offset < until {
-            found.push(AbortedTransaction {
-                first_offset: ended.first_offset,
-                producer_id: ended.producer_id,
-            });
-        }
-        is_over = ended.last_stable_offset >= until;
-        !is_over
-    })?;
-    Ok(is_over)
 }
 
 /// The size of the entries whose marker lies below `offset`, which remain when the log is truncated there.

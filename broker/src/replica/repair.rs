@@ -289,7 +289,7 @@ impl Replicas {
         self.on_probed(cx, partition_data(response).is_some());
     }
 
-    /// Takes a damaged log out of service, and begins its repair if it has other replicas.
+    /// Takes a damaged log out of service, and begins its repair if it has other replicas or needs none.
     pub(super) fn on_open_log_damaged(&mut self, cx: &mut Context, key: LogKey, damage: LogDamage) {
         if !self.stop_move(cx, key) {
             // The next read or scrub finds the damage again.
@@ -301,13 +301,17 @@ impl Replicas {
         let (io_queue, log_name, points) = (partition.io_queue, partition.log_name(key), partition.points());
         let (label, is_replicated) = (name(&partition.topic, key), partition.is_replicated());
         self.repairs.found += u64::from(!self.scrubber.forget(key));
-        if self.log_path(io_queue, &log_name).is_none() || !(is_replicated || damage.is_removal()) {
+        let is_index = damage.index_to_remove().is_some();
+        if self.log_path(io_queue, &log_name).is_none() || !(is_replicated || is_index || damage.is_removal())
+        {
             self.dirs.closed(io_queue, log_name, points);
             return self.on_damaged(cx, key, io_queue, &label, &damage.to_string());
         }
         if damage.is_removal() {
             let file = damage.file.display();
             tracing::error!(partition = %label, "{file} was removed or emptied while the broker ran: the log is opened again without it");
+        } else if is_index {
+            tracing::warn!(partition = %label, error = %damage, "an index is damaged, and is built again");
         } else {
             tracing::warn!(partition = %label, error = %damage, "the log is damaged, and is repaired from another replica");
         }

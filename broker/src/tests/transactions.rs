@@ -564,3 +564,30 @@ fn a_batch_is_no_duplicate_of_one_in_an_aborted_transaction() {
         assert_eq!(read(&mut harness, 0, true), ["next"]);
     }
 }
+
+#[test]
+fn a_damaged_index_of_aborted_transactions_is_built_again_before_a_consumer_gets_records() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    for (sequence, value, commit) in [(0, "aborted", false), (1, "committed", true)] {
+        add(&mut harness, producer, &[0]);
+        assert_eq!(
+            append(&mut harness, OLD, producer, (0, sequence), value),
+            ErrorCode::NONE
+        );
+        end(&mut harness, OLD, producer, commit);
+    }
+    // The last byte of the producer's id.
+    let index = std::path::Path::new("/a/t-0/00000000000000000000.txnindex");
+    harness.disk.flip_bit(index, 9 * 8).unwrap();
+    let mut request = fetch(0, 0, 1);
+    request.isolation_level = 1;
+    let response = expect_response!(Fetch, harness.call(11, &request));
+    assert_eq!(
+        response.responses[0].partitions[0].error_code,
+        ErrorCode::KAFKA_STORAGE_ERROR
+    );
+    harness.pass_ms(1_000);
+    assert_eq!(read(&mut harness, 0, true), ["committed"]);
+    assert_eq!(harness.state_machines.node.damage().repaired, 1);
+}

@@ -14,8 +14,9 @@ use crate::bug::PlantedBug;
 use crate::compaction::COMPACTED_FILE;
 use crate::files::LazyFile;
 use crate::index::{IndexPart, OFFSET_ENTRY};
-use crate::segment::{Segment, set_aborted_mark};
+use crate::segment::Segment;
 use crate::sys::{Fs, Mode, shortage};
+use crate::transactions::TxnIndexChecksum;
 
 /// A file grows in steps of a quarter of its size, within these bounds; no space is reserved while a step
 /// would be below the minimum.
@@ -40,6 +41,8 @@ pub(crate) struct AppendJob {
     pub(crate) index: IndexPart,
     pub(crate) time_index: IndexPart,
     pub(crate) txn_index: IndexPart,
+    /// The CRC of the index of aborted transactions up to the end of `txn_index`.
+    pub(crate) txn_index_crc: u32,
     /// This is the last job for the segment.
     pub(crate) seals: bool,
     /// Offsets are missing before one of its batches.
@@ -217,8 +220,12 @@ fn append_indexes(fs: &dyn Fs, segment: &Segment, appends: &[AppendJob]) -> io::
         segment.txn_index.open(fs, Mode::Write)?;
     }
     write_index(fs, &segment.txn_index, &aborted)?;
-    if !aborted.bytes.is_empty() && aborted.position == 0 {
-        set_aborted_mark(fs, &segment.directory.path(), segment.base_offset, true)?;
+    if !aborted.bytes.is_empty() {
+        let checksum = TxnIndexChecksum {
+            len: last.txn_index.end(),
+            crc: last.txn_index_crc,
+        };
+        checksum.store(fs, &segment.directory.path(), segment.base_offset)?;
     }
 
     let mut unwritten = segment.unwritten();

@@ -22,6 +22,7 @@ use crate::sealed::{self, SealedSegments};
 use crate::segment::{self, BELOW_START, LOG, SNAPSHOT, Segment, ignore_not_found};
 use crate::sidecars::{self, SegmentExtent, SegmentInfo};
 use crate::sys::{self, File, Fs, Mode, Shortage, shortage};
+use crate::transactions::{AbortedIndex, TxnIndexChecksum};
 use crate::{index, start, transactions};
 
 /// Makes segments durable, with the small files that must be durable with them.
@@ -191,6 +192,9 @@ pub(crate) struct TruncateJob {
     /// The segments that remain, oldest first, with their sizes; the last one is truncated. Empty when there
     /// is a `fresh` one.
     pub(crate) kept: Vec<SegmentExtent>,
+    /// The last one's index of aborted transactions, until it is checked. The truncation computes its checksum anew, and so
+    /// would hide damage.
+    pub(crate) unchecked_index: Option<AbortedIndex>,
     /// The segment to begin with when all others are removed.
     pub(crate) fresh: Option<Arc<Segment>>,
     /// The producers at the start of that segment, if they are known.
@@ -230,6 +234,11 @@ impl TruncateJob {
                 Ok(beyond < 2)
             })?;
         }
+        if let Some(index) = &self.unchecked_index {
+            ignore_not_found(index.read(fs, |_| {}))?;
+        }
+        // A repeated attempt may find the index truncated.
+        self.unchecked_index = None;
         sealed::remove(fs, &directory)?;
         let bound = Bytes::from(format!("0\n{}\n", self.bound));
         sys::replace(fs, &directory.join(RECOVERY_BOUND_FILE), bound)?;
@@ -384,8 +393,8 @@ fn cut_segment(
     match segment.txn_index.open(fs, Mode::Write) {
         Ok(file) => {
             let len = transactions::len_below(&*file, end_offset)?;
-            segment::set_aborted_mark(fs, &segment.directory.path(), segment.base_offset, len > 0)?;
             cut_sidecar(&*file, len)?;
+            TxnIndexChecksum::of(&*file)?.store(fs, &segment.directory.path(), segment.base_offset)?;
         }
         Err(error) => ignore_not_found(Err(error))?,
     }

@@ -275,7 +275,10 @@ impl Log {
             .indexer
             .batch(header, layout.size, interval, index, time_index);
         if let Some(ended) = ended.filter(|ended| ended.aborted) {
+            let entry_start = job.txn_index.bytes.len();
             transactions::put_aborted(&mut job.txn_index.bytes, &ended);
+            layout.txn_index.add(&job.txn_index.bytes[entry_start..]);
+            job.txn_index_crc = layout.txn_index.crc;
         }
         job.parts
             .extend(batch.parts().into_iter().filter(|part| !part.is_empty()));
@@ -285,7 +288,6 @@ impl Log {
         layout.size += batch.size() as u64;
         layout.index_len = job.index.end();
         layout.time_index_len = job.time_index.end();
-        layout.txn_index_len = job.txn_index.end();
         layout.first_timestamp_ms.get_or_insert(header.max_timestamp_ms);
         state.modified_ms = now_ms;
         self.size_bytes += batch.size() as u64;
@@ -426,7 +428,8 @@ impl AppendJobBuilder {
             end_offset: 0,
             index: part(layout.index_len),
             time_index: part(layout.time_index_len),
-            txn_index: part(layout.txn_index_len),
+            txn_index: part(layout.txn_index.len),
+            txn_index_crc: layout.txn_index.crc,
             seals: false,
             has_gap: false,
             rolls_compacted: None,

@@ -127,18 +127,13 @@ impl Log {
             return None;
         }
         self.compacting = true;
-        let with_aborted = self
-            .segments
-            .values()
-            .filter(|state| state.layout.txn_index_len > 0);
-        let aborted_in = with_aborted.map(|state| state.extent());
         let with_ends = (self.segments.iter())
             .filter_map(|(base_offset, state)| Some((state.extent(), self.end_of(*base_offset)?)));
         let checks = || (self.rules(), with_ends.collect());
         Some(CompactJob {
             throttle: IoThrottle::new(&self.directory),
             fs: Arc::clone(&self.fs),
-            aborted_in: aborted_in.collect(),
+            aborted_in: self.aborted_indexes(i64::MIN).collect(),
             groups: groups.into_iter().map(|group| group.extents).collect(),
             directory: Arc::clone(&self.directory),
             generation: self.generation,

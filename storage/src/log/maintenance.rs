@@ -238,6 +238,8 @@ impl Log {
             version: state.segment.version(),
         });
         let kept: Vec<SegmentExtent> = kept.collect();
+        let last = kept.last().filter(|_| self.directory.is_replicated());
+        let unchecked_index = last.and_then(|last| self.aborted_indexes(last.segment.base_offset).next());
         let fresh = reset.then(|| Segment::new(&self.directory, offset, false));
         if let Some(fresh) = &fresh {
             // A placeholder until the I/O queue has created the segment.
@@ -254,6 +256,7 @@ impl Log {
             directory: Arc::clone(&self.directory),
             offset,
             kept,
+            unchecked_index,
             fresh,
             snapshot: (self.first_snapshot.take_if(|first| reset && first.0 == offset)).map(|first| first.1),
             doomed: already_to_remove

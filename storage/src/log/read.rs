@@ -20,7 +20,7 @@ use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent, is_time_of, start_positi
 use crate::sys::{Fs, Mode};
 use crate::tail::TailRead;
 use crate::tier::Tier;
-use crate::transactions::{self, AbortedTransaction};
+use crate::transactions::{AbortedIndex, AbortedTransaction};
 
 /// At most this much of a batch is inflated to find a record by its time. For a larger batch, the look-up
 /// returns the batch's first offset.
@@ -351,7 +351,7 @@ pub(crate) fn find_in_batch(batch: &Batch, target_ms: i64, start: i64) -> Option
 pub struct AbortedJob {
     key: LogKey,
     fs: Arc<dyn Fs>,
-    pub(super) extents: Vec<SegmentExtent>,
+    pub(super) indexes: Vec<AbortedIndex>,
     /// The transactions that came with a block of the tier.
     known: Vec<AbortedTransaction>,
     from: i64,
@@ -384,26 +384,34 @@ impl Log {
             .range(..=from)
             .next_back()
             .map_or(from, |(base_offset, _)| *base_offset);
-        // An index whose first entry still waits for the I/O queue has no file yet. No reader needs that entry: its
-        // transaction holds back the last stable offset until the marker is written.
-        let with_entries = self.segments.range(first..).filter(|(base_offset, state)| {
-            let first_pending = self
-                .pending
-                .partition_point(|append| append.base_offset < **base_offset);
-            let pending = self
-                .pending
-                .get(first_pending)
-                .filter(|append| append.base_offset == **base_offset);
-            pending.map_or(state.layout, |append| append.before).txn_index_len > 0
-        });
-        let extents = with_entries.map(|(_, state)| state.extent()).collect();
         Ok(AbortedJob {
             key: self.key,
             fs: Arc::clone(&self.fs),
-            extents,
+            indexes: self.aborted_indexes(first).collect(),
             known: Vec::new(),
             from,
             until,
+        })
+    }
+
+    /// The indexes of aborted transactions that have entries, from the segment with the base offset `first` on.
+    ///
+    /// Entries that still wait for the I/O queue are left out. No reader needs them: a transaction holds back the last
+    /// stable offset until its marker is written.
+    pub(super) fn aborted_indexes(&self, first: i64) -> impl Iterator<Item = AbortedIndex> {
+        self.segments.range(first..).filter_map(|(base_offset, state)| {
+            let first_pending = self
+                .pending
+                .partition_point(|append| append.base_offset < *base_offset);
+            let pending = self
+                .pending
+                .get(first_pending)
+                .filter(|append| append.base_offset == *base_offset);
+            let checksum = pending.map_or(state.layout, |append| append.before).txn_index;
+            (checksum.len > 0).then(|| AbortedIndex {
+                extent: state.extent(),
+                checksum,
+            })
         })
     }
 
@@ -412,7 +420,7 @@ impl Log {
         AbortedJob {
             key: self.key,
             fs: Arc::clone(&self.fs),
-            extents: Vec::new(),
+            indexes: Vec::new(),
             known,
             from: 0,
             until: i64::MAX,
@@ -428,7 +436,7 @@ impl AbortedJob {
 
     /// Whether the result is known to be an empty list.
     pub fn is_empty(&self) -> bool {
-        self.extents.is_empty() && self.known.is_empty()
+        self.indexes.is_empty() && self.known.is_empty()
     }
 
     /// Restricts the job to the records below this offset.
@@ -446,13 +454,10 @@ impl AbortedJob {
     /// As for [`ReadJob::run`].
     pub fn run(self) -> Result<Vec<AbortedTransaction>, ReadError> {
         let mut found = self.known;
-        for extent in &self.extents {
-            let file = extent.segment.txn_index.open(&*self.fs, Mode::Read);
-            let is_last = file
-                .and_then(|file| transactions::collect_aborted(&*file, self.from, self.until, &mut found));
-            let is_last = is_last.map_err(|error| SegmentError::from(error).at(extent, self.from))?;
+        for index in &self.indexes {
+            let is_last = index.collect_aborted(&*self.fs, self.from, self.until, &mut found)?;
             // The caller may still have records whose marker was cut off, with its entry.
-            if !extent.segment.is_unchanged_since(extent.version) {
+            if !index.extent.segment.is_unchanged_since(index.extent.version) {
                 return Err(ReadError::Gone);
             }
             if is_last {

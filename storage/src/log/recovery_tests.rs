@@ -193,6 +193,83 @@ fn a_damaged_index_of_aborted_transactions_is_made_again() {
     );
 }
 
+/// A closed log whose first segment has two aborted transactions, and which has 33 other records.
+fn closed_with_two_aborted() -> Bench {
+    let mut bench = Bench::open(machine(), &small(), |_| {});
+    with_aborted(&mut bench, 3);
+    bench.append(vec![transactional(8, 0)]);
+    bench.append(vec![end_transaction(1000, 8, 0, false, 0)]);
+    for _ in 0..30 {
+        bench.append(vec![batch(&[0; 100], 1)]);
+    }
+    bench.settle();
+    bench.log.close(&mut bench.jobs);
+    bench.settle();
+    bench
+}
+
+fn reopen(fs: &MemoryFs, end: i64) -> Bench {
+    Bench::open(fs.kill(), &small(), |options| {
+        options.recovery_point = end;
+        options.clean = true;
+    })
+}
+
+#[test]
+fn a_flipped_bit_in_the_index_of_aborted_transactions_is_never_used() {
+    let path = Path::new(DIR).join(segment::file_name(0, TXN_INDEX));
+    for bit in (0..68).map(|byte| byte * 8 + byte % 3) {
+        let closed = closed_with_two_aborted();
+        let end = closed.log.recovery_point();
+        let bench = reopen(&closed.fs, end);
+        let right = crate::sys::read_all(&bench.fs, &path, 1000).unwrap();
+        bench.fs.flip_bit(&path, bit).unwrap();
+        let read = bench.log.aborted_transactions(0, end).unwrap().run();
+        assert!(
+            matches!(&read, Err(crate::ReadError::Damaged { file, .. }) if *file == path),
+            "bit {bit}: {read:?}"
+        );
+        let bench = reopen(&bench.fs, end);
+        assert_eq!(bench.read_committed(0, end).len(), 33, "bit {bit}");
+        assert_eq!(
+            crate::sys::read_all(&bench.fs, &path, 1000).unwrap(),
+            right,
+            "bit {bit}"
+        );
+    }
+}
+
+#[test]
+fn an_index_of_aborted_transactions_that_has_lost_a_whole_entry_is_made_again() {
+    let bench = closed_with_two_aborted();
+    let path = Path::new(DIR).join(segment::file_name(0, TXN_INDEX));
+    let file = bench.fs.open(&path, crate::sys::Mode::Write).unwrap();
+    file.set_len(34).unwrap();
+    hides_it(bench.fs.kill(), bench.log.recovery_point(), true, 33, "one entry");
+}
+
+#[test]
+fn a_mark_without_the_right_checksum_gets_it_at_the_next_start() {
+    let index_path = Path::new(DIR).join(segment::file_name(0, TXN_INDEX));
+    let mark_path = Path::new(DIR).join(segment::file_name(0, segment::ABORTED));
+    let mark_of = |index: &[u8]| {
+        let len = (index.len() as u64).to_be_bytes();
+        [&len[..], &crc_fast::crc32_iscsi(index).to_be_bytes()[..]].concat()
+    };
+    let read = |bench: &Bench, path: &Path| crate::sys::read_all(&bench.fs, path, 1000).unwrap();
+    let closed = closed_with_two_aborted();
+    let index = read(&closed, &index_path);
+    assert_eq!(read(&closed, &mark_path), mark_of(&index));
+    // 0.6.0 creates an empty mark, and leaves an existing one as it is when it appends or compacts.
+    for left in [Vec::new(), mark_of(&index[..34]), mark_of(&[7; 102])] {
+        let closed = closed_with_two_aborted();
+        crate::sys::replace(&closed.fs, &mark_path, left.into()).unwrap();
+        let bench = reopen(&closed.fs, closed.log.recovery_point());
+        assert_eq!(read(&bench, &index_path), index);
+        assert_eq!(read(&bench, &mark_path), mark_of(&index));
+    }
+}
+
 /// The files of the log's directory.
 fn content(fs: &MemoryFs) -> Vec<(String, Vec<u8>)> {
     let files = fs.list_dir(Path::new(DIR)).unwrap().into_iter();
@@ -498,7 +575,7 @@ fn a_removed_or_emptied_index_of_aborted_transactions_is_made_again() {
         bench.settle();
         let end = bench.log.recovery_point();
         if is_from_kafka {
-            segment::set_aborted_mark(&bench.fs, Path::new(DIR), 0, false).unwrap();
+            segment::set_aborted_mark(&bench.fs, Path::new(DIR), 0, None).unwrap();
             bench = Bench::open(bench.fs.kill(), &small(), |options| options.recovery_point = end);
         }
         let check = bench.log.check_presence().unwrap();

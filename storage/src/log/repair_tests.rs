@@ -296,6 +296,22 @@ fn compaction_and_truncation_report_damage_and_remove_nothing() {
 }
 
 #[test]
+fn neither_compaction_nor_truncation_trusts_a_damaged_index_of_aborted_transactions() {
+    let index = path(0, TXN_INDEX);
+    let mut bench = replica(&config(true));
+    // The producer's id.
+    bench.fs.flip_bit(&index, 9 * 8).unwrap();
+    bench.log.set_replicated(false);
+    let failed = bench.log.compact(2000, BATCHES, 1 << 20).unwrap().run();
+    assert_eq!(LogDamage::of(&failed.err().unwrap()).unwrap().file, index);
+    bench.log.on_compaction_failed(true);
+    bench.log.set_replicated(true);
+    bench.log.truncate_to(6, &mut bench.jobs);
+    bench.settle();
+    assert_eq!(bench.log.damage().unwrap().file, index);
+}
+
+#[test]
 fn a_crash_at_any_point_of_a_whole_copy_leaves_the_old_log_or_the_new_one() {
     let config = config(true);
     let mut other = replica(&config);

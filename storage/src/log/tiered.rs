@@ -131,7 +131,7 @@ impl Log {
             with_aborted: self
                 .aborted_transactions(offsets.start, offsets.end)
                 .ok()?
-                .extents,
+                .indexes,
             offsets,
             extents,
             block_bytes: self.block_bytes(),

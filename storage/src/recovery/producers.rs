@@ -9,8 +9,8 @@ use crate::producers::ProducerStateManager;
 use crate::replay::{newest_snapshot, replay};
 use crate::segment::{self, ABORTED, SNAPSHOT, Segment, ignore_not_found};
 use crate::sidecars::{SegmentExtent, SegmentInfo};
-use crate::sys::{self, DirEntry, Mode};
-use crate::transactions;
+use crate::sys::{self, DirEntry, File, Mode};
+use crate::transactions::{self, TxnIndexChecksum};
 
 impl LogRecovery<'_> {
     /// `has_returned`: segments are back before the first one, so aborted transactions may have begun earlier than noted.
@@ -74,7 +74,12 @@ impl LogRecovery<'_> {
         for (extent, end) in checked.kept.iter().zip(ends) {
             let base_offset = extent.segment.base_offset;
             let has_entries = match extent.segment.txn_index.open(self.fs, Mode::Write) {
-                Ok(file) if transactions::fit(&*file, base_offset..end)? => !file.is_empty()?,
+                Ok(file)
+                    if transactions::fit(&*file, base_offset..end)?
+                        && self.matches_mark(&*file, base_offset)? =>
+                {
+                    !file.is_empty()?
+                }
                 Ok(_) => return Ok(base_offset),
                 Err(error) => ignore_not_found(Err(error)).map(|()| false)?,
             };
@@ -85,15 +90,30 @@ impl LogRecovery<'_> {
         Ok(i64::MAX)
     }
 
-    /// Gives the [`ABORTED`] mark to exactly those segments whose index has entries. `entries` are the directory's.
+    /// Whether an index of aborted transactions has the checksum in its segment's [`ABORTED`] mark, if that has one.
+    fn matches_mark(&self, index: &dyn File, base_offset: i64) -> io::Result<bool> {
+        match TxnIndexChecksum::load(self.fs, self.path, base_offset)? {
+            Some(checksum) => checksum.matches(index, |_| {}),
+            None => Ok(true),
+        }
+    }
+
+    /// Gives the [`ABORTED`] mark to exactly those segments whose index has entries, with its checksum. `entries` are the
+    /// directory's.
     pub(super) fn mark_aborted(&self, segments: &[SegmentInfo], entries: &[DirEntry]) -> io::Result<()> {
         let marks = entries
             .iter()
             .filter_map(|entry| segment::offset_of(&entry.name, ABORTED));
-        let needed = segments.iter().filter(|info| info.layout.txn_index_len > 0);
-        let needed = BTreeSet::from_iter(needed.map(|info| info.segment.base_offset));
-        for base_offset in needed.symmetric_difference(&marks.collect()) {
-            segment::set_aborted_mark(self.fs, self.path, *base_offset, needed.contains(base_offset))?;
+        let mut unneeded = BTreeSet::from_iter(marks);
+        for info in segments.iter().filter(|info| info.layout.txn_index.len > 0) {
+            let base_offset = info.segment.base_offset;
+            unneeded.remove(&base_offset);
+            if TxnIndexChecksum::load(self.fs, self.path, base_offset)? != Some(info.layout.txn_index) {
+                info.layout.txn_index.store(self.fs, self.path, base_offset)?;
+            }
+        }
+        for base_offset in unneeded {
+            segment::set_aborted_mark(self.fs, self.path, base_offset, None)?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use klamm_protocol::record::{BatchError, BatchHeader};
 use tracing::{info, warn};
 
@@ -214,7 +215,7 @@ impl LogRecovery<'_> {
     fn rebuild_indexes(&self, extent: &SegmentExtent) -> Result<(), RecoveryFailure> {
         info!(path = %self.path.display(), base_offset = extent.segment.base_offset, "rebuilding indexes");
         // Its aborted transactions are rebuilt later. After a crash in between, only the mark shows that they are missing.
-        set_aborted_mark(self.fs, self.path, extent.segment.base_offset, true)?;
+        set_aborted_mark(self.fs, self.path, extent.segment.base_offset, Some(Bytes::new()))?;
         let mut walk = ExpectedBatch {
             end: extent.segment.base_offset,
             epoch: -1,

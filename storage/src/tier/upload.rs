@@ -21,7 +21,7 @@ use crate::scan::Scanner;
 use crate::segment::{self, SNAPSHOT};
 use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent, start_position};
 use crate::sys::{self, Fs, Mode};
-use crate::transactions;
+use crate::transactions::AbortedIndex;
 
 /// An object ends with the batch that makes it this large. A store charges for each write, and an upload has the
 /// object in memory.
@@ -52,7 +52,7 @@ pub struct UploadJob {
     pub(crate) offsets: Range<i64>,
     /// The segments with the batches, and those with an index of aborted transactions from there on.
     pub(crate) extents: Vec<SegmentExtent>,
-    pub(crate) with_aborted: Vec<SegmentExtent>,
+    pub(crate) with_aborted: Vec<AbortedIndex>,
     /// The offset after the last of those segments, if it is not beyond the offsets, and the leader epoch before it.
     pub(crate) extents_end: Option<(i64, i32)>,
     /// The same upload from where the newest object begins, if the disk has that.
@@ -182,7 +182,8 @@ impl UploadJob {
         };
         let aborted = self.aborted(pending_blocks.end)?;
         let is_changed = |extent: &SegmentExtent| !extent.segment.is_unchanged_since(extent.version);
-        if self.extents.iter().chain(&self.with_aborted).any(is_changed) {
+        let with_aborted = self.with_aborted.iter().map(|index| &index.extent);
+        if self.extents.iter().chain(with_aborted).any(is_changed) {
             return Err(ReadError::Gone.into());
         }
         for batch in pending_blocks.batches() {
@@ -272,10 +273,9 @@ impl UploadJob {
     /// The aborted transactions with records below `end`. All are decided, as `end` is at most the last stable offset.
     fn aborted(&self, end: i64) -> Result<Vec<EndedTransaction>, ReadError> {
         let mut aborted = Vec::new();
-        for extent in &self.with_aborted {
-            let file = extent.segment.txn_index.open(&*self.fs, Mode::Read);
-            let read = file.and_then(|file| transactions::read_all(&*file, &mut aborted));
-            read.map_err(|error| SegmentError::from(error).at(extent, self.offsets.start))?;
+        for index in &self.with_aborted {
+            let read = index.read(&*self.fs, |ended| aborted.push(ended));
+            read.map_err(|error| index.read_error(error, self.offsets.start))?;
             let is_over = aborted.last().is_some_and(|one| one.last_stable_offset >= end);
             aborted.retain(|one| one.last_offset >= self.offsets.start && one.first_offset < end);
             if is_over {

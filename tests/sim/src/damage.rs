@@ -1,8 +1,8 @@
 //! Flipped bits in the segments and indexes of a cluster. Each has to be found and repaired, and no consumer may
 //! notice.
 //!
-//! Two kinds are left out, as nothing can notice them in time: the offset of a batch in a compacted log, and the index
-//! of aborted transactions.
+//! The offset of a batch in a compacted log is left out, as nothing can notice that in time. The tests of `klamm-storage`
+//! cover the index of aborted transactions.
 
 use std::path::PathBuf;
 

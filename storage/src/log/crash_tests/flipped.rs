@@ -128,9 +128,6 @@ fn a_flipped_bit_never_gives_a_record_that_was_not_written() {
                             if !is_log {
                                 check_reads(bench, &found, &context);
                                 assert_eq!(bench.log.log_end_offset(), schedule.synced, "{context}");
-                            }
-                            // Recovery accepts a plausible entry, whatever transaction it names.
-                            if !is_log && (!file.name.ends_with(TXN_INDEX) || bit % (34 * 8) < 16) {
                                 check_committed(bench, &found, &context);
                             }
                         }
