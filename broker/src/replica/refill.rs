@@ -30,7 +30,7 @@ use crate::replica::missing_start::LogRefill;
 use crate::replica::partition::{Partition, name};
 use crate::replica::repair::RepairCause;
 use crate::replica::repair::requests::{fetched_batches, probe};
-use crate::replica::scrubbing::can_leave;
+use crate::replica::scrubbing::{can_close_for_repair, can_leave};
 
 /// The time between two reviews, and the most logs that one looks at.
 const REVIEW_MS: u64 = 250;
@@ -165,8 +165,7 @@ impl Replicas {
         }
         let leader = state.leader;
         let can_leave = can_leave(cx, key, partition);
-        // The log is closed for a moment. If the partition needs all replicas, there is no better time.
-        let may_close = can_leave || state.isr.len() == state.replicas.len();
+        let may_close = can_close_for_repair(cx, key, partition);
         if partition.awaits_keys() {
             // Parts of two compacted logs cannot be mixed. Recovery turns the missing start into a hole, and the replica is
             // out of sync for a whole copy. The followers take turns, so that the next one sees the smaller ISR.

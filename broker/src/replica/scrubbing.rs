@@ -2,7 +2,7 @@
 //!
 //! When it finds damage, no request has failed yet, and a repair takes the replica out of service until it succeeds. So
 //! a repair begins only when a *probe* has shown that another replica can read the damaged batches, and the partition
-//! can do without this replica.
+//! can do without this replica. One that needs all its replicas never can, and refuses writes during the repair.
 
 use std::collections::BTreeMap;
 
@@ -203,7 +203,7 @@ impl Replicas {
         let (is_replicated, partition) = (partition.is_replicated(), name(&partition.topic, key));
         let way_out = match damage.index_to_remove() {
             _ if is_replicated => {
-                "it is repaired when min.insync.replicas other replicas are in sync (lower it if the topic has too few), \
+                "it is repaired when min.insync.replicas other replicas are in sync, or all are, \
                 and one can read these records. If none can, delete the records up to the next segment: \
                 take the highest such offset of all replicas"
                     .to_owned()
@@ -247,13 +247,13 @@ impl Replicas {
             self.scrubber.forget(key);
             return;
         };
-        let is_spare = can_leave(cx, key, partition);
+        let may_close = can_close_for_repair(cx, key, partition);
         let state = cx.partition_state(key.topic_id, key.partition);
         let (Some(known_damage), Some(state)) = (self.scrubber.known_damage.get_mut(&key), state) else {
             return;
         };
         let turn = state.replicas.iter().take_while(|id| **id != cx.broker()).count() as u64;
-        let is_due = is_spare && known_damage.at_ms + turn * STAGGER_MS <= cx.now.elapsed_ms;
+        let is_due = may_close && known_damage.at_ms + turn * STAGGER_MS <= cx.now.elapsed_ms;
         let Some(damage) = known_damage.damage.clone() else {
             return;
         };
@@ -291,7 +291,8 @@ impl Replicas {
             return;
         };
         let is_damaged = self.scrubber.known_damage.contains_key(&key) && !is_deleted(partition, &damage);
-        if is_damaged && can_leave(cx, key, partition) && matches!(self.closing, ShutdownPhase::No) {
+        if is_damaged && can_close_for_repair(cx, key, partition) && matches!(self.closing, ShutdownPhase::No)
+        {
             self.on_open_log_damaged(cx, key, damage);
         }
     }
@@ -306,6 +307,14 @@ pub(super) fn can_leave(cx: &Context, key: LogKey, partition: &Partition) -> boo
     let is_needed =
         state.isr.contains(&cx.broker()) && state.isr.len() <= partition.in_sync_replicas_min().max(1);
     partition.is_replicated() && !is_needed
+}
+
+/// Whether this is the best time to close the log for a repair in place. A partition that needs all its replicas has no
+/// better one than when all are in sync.
+pub(super) fn can_close_for_repair(cx: &Context, key: LogKey, partition: &Partition) -> bool {
+    let state = cx.partition_state(key.topic_id, key.partition);
+    let is_whole = state.is_some_and(|state| state.isr.len() == state.replicas.len());
+    can_leave(cx, key, partition) || (partition.is_replicated() && is_whole)
 }
 
 /// Whether retention or an operator has deleted the damaged segment.

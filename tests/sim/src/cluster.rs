@@ -21,9 +21,6 @@ use crate::world::SharedWorld;
 /// The calm phase must be done within this time.
 const CALM_MAX_US: u64 = 240_000_000;
 
-/// For how long in the calm phase damage stays before an operator steps in, and does so again.
-const DAMAGE_PATIENCE_US: u64 = 30_000_000;
-
 /// Runs a seed. Every second seed syncs records before the acknowledgement; then any machine can lose its
 /// power at any time.
 pub fn run(options: &Options) -> Outcome {
@@ -203,7 +200,6 @@ pub(crate) fn run_faults(run: &mut Run, steps: u64) -> bool {
 pub(crate) fn find_all(run: &mut Run, writers: &[ActorId], audit: impl Fn(Client) -> Program) {
     become_calm(run);
     let deadline_us = run.shared.borrow().now_us + CALM_MAX_US;
-    let mut help_us = run.shared.borrow().now_us + DAMAGE_PATIENCE_US;
     let mut auditor = None;
     while run.step() {
         if auditor.is_none() && writers.iter().all(|writer| run.is_done(*writer)) {
@@ -213,11 +209,6 @@ pub(crate) fn find_all(run: &mut Run, writers: &[ActorId], audit: impl Fn(Client
         let is_whole =
             is_audited && (run.inspector.as_ref()).is_some_and(|inspector| inspector.is_whole(&run.hosts));
         let is_healed = is_whole && run.has_healed();
-        let now_us = run.shared.borrow().now_us;
-        if is_whole && !is_healed && now_us >= help_us {
-            help_us = now_us + DAMAGE_PATIENCE_US;
-            run.add_spare_replicas();
-        }
         let inspector = run.inspector.as_ref().expect("a cluster has one");
         let mut world = run.shared.borrow();
         if is_healed {

@@ -12,7 +12,7 @@ use klamm_protocol::record::{BatchHeader, Batches};
 use klamm_storage::sys::{self, Fs};
 use klamm_storage::{Log, LogKey};
 
-use crate::clients::{Client, operator};
+use crate::clients::Client;
 use crate::host::{Host, ProcessEnd};
 use crate::ids::HostId;
 use crate::run::Run;
@@ -61,31 +61,6 @@ impl Run {
         self.flips.open.retain(is_damaged);
         self.flips.needs_calm &= !self.flips.open.is_empty();
         self.flips.open.is_empty()
-    }
-
-    /// Gives a third replica to each damaged partition that has two. With `min.insync.replicas=2` it can spare neither,
-    /// so damage that no reader meets waits for an operator.
-    pub(crate) fn add_spare_replicas(&mut self) {
-        for (host, key) in self.flips.open.clone() {
-            let node = self.hosts[host].node();
-            let Some(topic) = node.and_then(|node| node.image().topic(key.topic_id)) else {
-                continue;
-            };
-            let state = &topic.partitions[key.partition as usize];
-            let mut replicas: Vec<i32> = state.replicas.iter().map(|id| id.0).collect();
-            if replicas.len() != 2 {
-                continue;
-            }
-            let name = topic.name.to_string();
-            self.spawn("damage-operator", |mut client| {
-                Box::pin(async move {
-                    let spare = (0..client.brokers() as i32).find(|id| !replicas.contains(id));
-                    replicas.extend(spare);
-                    client.go_anywhere();
-                    let _ = operator::move_to(&mut client, &name, key.partition, Some(replicas)).await;
-                })
-            });
-        }
     }
 }
 

@@ -118,26 +118,22 @@ fn a_batch_that_is_damaged_on_all_replicas_takes_none_out_of_service() {
 }
 
 #[test]
-fn the_scrubber_repairs_a_topic_that_needs_all_its_replicas_only_when_the_minimum_is_lowered() {
-    fn set_minimum(run: &mut Run, value: &'static str) {
-        let operator = run.spawn("operator", move |client| {
-            Box::pin(set_everywhere(client, 0, "min.insync.replicas", value))
+fn the_scrubber_repairs_a_topic_that_needs_all_its_replicas() {
+    // The leader, and a follower.
+    for distance in [0, 1] {
+        let mut run = begin_on(&SEPARATE, 1);
+        let operator = run.spawn("operator", |client| {
+            Box::pin(set_everywhere(client, 0, "min.insync.replicas", "3"))
         });
-        step_until(run, 10, |run| run.is_done(operator));
+        step_until(&mut run, 10, |run| run.is_done(operator));
+        pass_ms(&mut run, 5_000);
+        let damaged = (first_partition(&run).0 + distance) % BROKERS;
+        flip_first(&mut run, damaged, "log", 65);
+        heal(&mut run);
+        assert_eq!(repaired(&run, damaged), 1);
+        writes_on(&mut run);
+        audit(&mut run, WRITER);
     }
-    let mut run = begin_on(&SEPARATE, 1);
-    set_minimum(&mut run, "3");
-    pass_ms(&mut run, 5_000);
-    let follower = (first_partition(&run).0 + 1) % BROKERS;
-    flip_first(&mut run, follower, "log", 65);
-    pass_ms(&mut run, 20_000);
-    assert_eq!(run.hosts[follower].node().unwrap().damage().damaged, 1);
-    assert_eq!((first_partition(&run).1, repaired(&run, follower)), (3, 0));
-    writes_on(&mut run);
-    set_minimum(&mut run, "2");
-    heal(&mut run);
-    assert_eq!(repaired(&run, follower), 1);
-    audit(&mut run, WRITER);
 }
 
 /// The repair of an index asks for no batches.
