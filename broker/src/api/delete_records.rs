@@ -1,7 +1,8 @@
 //! DeleteRecords (key 21): raises the log start offset (KIP-107). -1 stands for the high watermark.
 //!
 //! The leader deletes at once. The response waits until every live replica has synced its new start, so that no later
-//! leader and no crash shows the records again (Kafka: `DelayedDeleteRecords`).
+//! leader and no crash shows the records again (Kafka: `DelayedDeleteRecords`). Unlike in Kafka, it also waits for a replica
+//! that is down and still eligible to lead.
 
 use std::collections::BTreeMap;
 

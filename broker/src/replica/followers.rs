@@ -56,6 +56,8 @@ struct Follower {
     /// When the follower was last caught up with the leader.
     caught_up_ms: Option<u64>,
     in_sync: bool,
+    /// Whether it is in the ELR, so that a clean election may choose it.
+    is_eligible: bool,
     /// Whether the follower is repairing its log, and has not fetched since it began.
     is_damaged: bool,
 }
@@ -129,6 +131,7 @@ impl Followers {
         self.all = others
             .map(|id| {
                 let in_sync = state.isr.contains(id);
+                let is_eligible = state.elr().contains(id);
                 let new = Follower {
                     id: *id,
                     position: FollowerPosition {
@@ -142,6 +145,7 @@ impl Followers {
                     sent_all: None,
                     caught_up_ms: in_sync.then_some(now_ms),
                     in_sync,
+                    is_eligible,
                     is_damaged: false,
                 };
                 match known(*id).copied() {
@@ -156,6 +160,7 @@ impl Followers {
                     },
                     known => Follower {
                         in_sync,
+                        is_eligible,
                         ..known.unwrap_or(new)
                     },
                 }
@@ -290,13 +295,15 @@ impl Followers {
             .fold(own_end, i64::min)
     }
 
-    /// The smallest log start offset among this leader's own and those of the followers that are alive.
+    /// The smallest log start offset among this leader's own and those of the followers that are alive, or that a clean
+    /// election may choose when they return.
     pub(crate) fn min_start_offset(&self, own_start: i64, view: ClusterView<'_>) -> i64 {
-        let alive = self
-            .all
+        let counts = |follower: &&Follower| {
+            follower.in_sync || follower.is_eligible || (view.epoch_of)(follower.id).is_some()
+        };
+        self.all
             .iter()
-            .filter(|follower| (view.epoch_of)(follower.id).is_some());
-        alive
+            .filter(counts)
             .map(|follower| follower.position.start)
             .fold(own_start, i64::min)
     }

@@ -104,7 +104,7 @@ impl Replicas {
                 let keeps_records = partition.keeps_cut(cx, &self.dirs);
                 partition.retain(cx.now.unix_ms, keeps_records, cx.io_queue(partition.io_queue));
                 if partition.log.log_start_offset() > before {
-                    // The leader lets a follower join the ISR only once it has deleted what the leader has deleted.
+                    // A DeleteRecords at the leader may wait for the start offset of this follower.
                     self.partitions.shard_of_mut(&key).on_start_moved(key);
                 }
             }

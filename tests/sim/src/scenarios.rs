@@ -527,6 +527,35 @@ fn records_stay_deleted_when_their_leader_dies_after_the_response() {
     }
 }
 
+/// Such a replica would lead with the records if it returned alone.
+#[test]
+fn a_deletion_is_not_confirmed_while_an_eligible_replica_is_down() {
+    let mut run = begin_on(&SEPARATE, 1);
+    writes_on(&mut run);
+    let (leader, _) = first_partition(&run);
+    for (distance, in_sync) in [(1, 2), (2, 1)] {
+        let follower = (leader + distance) % BROKERS;
+        run.shared.borrow().off.push(follower);
+        run.hosts[follower].end(ProcessEnd::Kill);
+        step_until(&mut run, 20, |run| first_partition(run) == (leader, in_sync));
+    }
+    let deleted = Rc::new(Cell::new(None));
+    let told = Rc::clone(&deleted);
+    run.spawn("janitor", |client| Box::pin(delete_all(client, told)));
+    step_until(&mut run, 60, |run| {
+        let node = run.hosts[leader].node().unwrap();
+        let key = LogKey {
+            topic_id: node.image().topic_by_name(replicated::TOPIC).unwrap().id,
+            partition: 0,
+        };
+        node.replica(&key).unwrap().0.durable_start() > 0
+    });
+    pass_ms(&mut run, 6_000);
+    assert_eq!(deleted.get(), None);
+    run.shared.borrow().off.clear();
+    step_until(&mut run, 60, |_| deleted.get().is_some());
+}
+
 /// Deletes all records of partition 0. Stores its leader and its new log start offset in `told`.
 async fn delete_all(mut client: Client, told: Rc<Cell<Option<(HostId, i64)>>>) {
     let request = DeleteRecordsRequest {
