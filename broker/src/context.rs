@@ -18,6 +18,7 @@ use crate::base::ids::{Account, Waiter};
 use crate::base::leaf_mutex::LeafMutex;
 use crate::base::limits::PACED_PAUSE_MS;
 use crate::base::random::Random;
+use crate::base::retention_clock::RetentionClock;
 use crate::base::small_list::REUSED_ITEMS_MAX;
 use crate::base::work_budget::WorkBudget;
 use crate::base::write_pacing::WriteAllowance;
@@ -43,6 +44,8 @@ const CONTROLLER_TIMEOUT_MS_MIN: u64 = 1_000;
 /// The inputs and the collected effects of the event that a state machine is handling.
 pub(crate) struct Context {
     pub now: Now,
+    /// Only the control plane keeps it up to date.
+    pub retention_clock: RetentionClock,
     /// The settings of this broker, with what AlterConfigs has changed.
     pub config: Arc<BrokerConfig>,
     /// A cache for `replica/durability`, with the `synced_topics_index` for which it is valid.
@@ -168,6 +171,7 @@ impl Context {
     ) -> Context {
         Context {
             now,
+            retention_clock: RetentionClock::default(),
             remote_log_ends: BTreeMap::new(),
             any_topic_syncs_transactions: None,
             synced_topics_index: 0,
@@ -250,6 +254,12 @@ impl Context {
             is_cut_off: self.is_cut_off,
             holds_watermarks: self.holds_watermarks,
         } = view;
+    }
+
+    /// The time by which retention deletes records. It is earlier than `now` while the wall clock is in doubt.
+    pub(crate) fn retention_unix_ms(&self) -> i64 {
+        self.retention_clock
+            .unix_ms(self.now, self.config.cluster.is_alone())
     }
 
     /// This broker.

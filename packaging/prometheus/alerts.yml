@@ -115,6 +115,14 @@ groups:
           summary: "{{ $value }} voters of the controller quorum are down or behind."
           advice: "Start them; `klamm cluster` shows the state of each voter."
 
+      - alert: KlammClockAhead
+        expr: klamm_clock_ahead_seconds > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value }} seconds ahead of its earlier readings or of the controller's."
+          advice: "Synchronize the clocks of all nodes. Retention believes a jump after an hour, unless the controller contradicts it."
+
       - alert: KlammStrayLogs
         expr: klamm_stray_logs > 0
         for: 1h

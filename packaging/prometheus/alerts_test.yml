@@ -355,7 +355,15 @@ tests:
       - { series: 'klamm_partitions_lacking_rack{job="klamm",instance="a"}', values: "5x70" }
       - { series: 'klamm_voters_gone{job="klamm",instance="a"}', values: "0x5 1x35" }
       - { series: 'klamm_stray_logs{job="klamm",instance="a"}', values: "2x70" }
+      - { series: 'klamm_clock_ahead_seconds{job="klamm",instance="a"}', values: "120x70" }
     alert_rule_test:
+      - eval_time: 5m
+        alertname: KlammClockAhead
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a }
+            exp_annotations:
+              summary: "The clock of a is 120 seconds ahead of its earlier readings or of the controller's."
+              advice: "Synchronize the clocks of all nodes. Retention believes a jump after an hour, unless the controller contradicts it."
       - { eval_time: 7m, alertname: KlammVoterGone }
       - eval_time: 18m
         alertname: KlammVoterGone

@@ -116,6 +116,8 @@ pub struct MetricsSnapshot {
     pub forgotten_recent_transactional_ids: u64,
     /// Whether that has happened in the last hour.
     pub forgets_recent_transactional_ids: bool,
+    /// How far the wall clock is ahead of the time that retention goes by.
+    pub clock_ahead_ms: i64,
     /// `None` if the broker has neither a bucket nor a tiered partition.
     pub tier: Option<TierMetrics>,
     /// Whether the tier fails because another cluster owns the prefix in the bucket.

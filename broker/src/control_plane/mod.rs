@@ -176,6 +176,7 @@ impl ControlPlane {
 
     fn handle_own(&mut self, now: Now, event: Event, effects: &mut Vec<Effect>) {
         self.cx.now = now;
+        self.cx.retention_clock.on_event(now);
         (self.cx.budget).on_event(now.elapsed_ms, matches!(event, Event::Tick));
         match event {
             Event::Connected(id, info) => {
@@ -699,6 +700,9 @@ impl ControlPlane {
                 unreachable!("only the quorum sends these")
             }
             CallPurpose::Controller(token) => {
+                if let Some(unix_ms) = response.as_ref().ok().and_then(cluster::controller_time) {
+                    cx.retention_clock.on_controller_time(cx.now, unix_ms);
+                }
                 self.on_controller_response(token, cluster::remote_response(response))
             }
             CallPurpose::Forwarded(id) => self.on_forwarded(id, response),

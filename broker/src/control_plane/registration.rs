@@ -269,6 +269,7 @@ impl Registration {
                 return false;
             }
         };
+        cx.retention_clock.on_heartbeat_accepted();
         let BrokerHeartbeatReply {
             is_fenced, may_stop, ..
         } = response;

@@ -164,6 +164,14 @@ pub(crate) fn remote_response(reply: Result<PeerResponse, ConnectionError>) -> C
     response.unwrap_or_else(not_controller)
 }
 
+/// The controller's time, if its response has that.
+pub(crate) fn controller_time(response: &PeerResponse) -> Option<i64> {
+    match response {
+        PeerResponse::BrokerHeartbeat(response) if response.unix_ms >= 0 => Some(response.unix_ms),
+        _ => None,
+    }
+}
+
 fn not_controller() -> ControllerResponse {
     ControllerResponse::Refused(ApiError::code(ErrorCode::NOT_CONTROLLER))
 }

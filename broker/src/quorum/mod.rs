@@ -370,7 +370,9 @@ impl Quorum {
     fn on_decided(&mut self, token: u64, response: ControllerResponse) {
         match self.submitted.remove(&token) {
             Some(Submitter::Broker(token)) => self.for_broker.push(FromQuorum::Decided(token, response)),
-            Some(Submitter::Node { caller, api, .. }) => self.respond(&caller, api.decided(response)),
+            Some(Submitter::Node { caller, api, .. }) => {
+                self.respond(&caller, api.decided(response, self.cx.now.unix_ms))
+            }
             None => {}
         }
     }

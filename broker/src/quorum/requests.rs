@@ -163,8 +163,8 @@ pub(super) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<Controlle
 }
 
 impl PendingApi {
-    /// Builds the response from the controller's decision.
-    pub(crate) fn decided(self, response: ControllerResponse) -> Response {
+    /// Builds the response from the controller's decision and its time.
+    pub(crate) fn decided(self, response: ControllerResponse, unix_ms: i64) -> Response {
         match response {
             ControllerResponse::RegisterBroker(broker_epoch) => BrokerRegistrationResponse {
                 broker_epoch,
@@ -175,6 +175,7 @@ impl PendingApi {
                 is_caught_up: response.is_caught_up,
                 is_fenced: response.is_fenced,
                 should_shut_down: response.may_stop,
+                unix_ms,
                 ..BrokerHeartbeatResponse::default()
             }
             .into(),

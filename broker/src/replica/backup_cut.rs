@@ -104,7 +104,11 @@ impl Replicas {
         if was_kept && !is_kept {
             // Retention is applied now: otherwise a backup might pin the log each time that retention runs.
             let keeps_records = partition.keeps_cut(cx, &self.dirs);
-            partition.retain(cx.now.unix_ms, keeps_records, cx.io_queue(partition.io_queue));
+            partition.retain(
+                cx.retention_unix_ms(),
+                keeps_records,
+                cx.io_queue(partition.io_queue),
+            );
             if partition.log.log_start_offset() > start {
                 self.shard_of_mut(&key).on_start_moved(key);
             }

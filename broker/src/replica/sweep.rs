@@ -80,7 +80,7 @@ impl Replicas {
                 // A single log may have 100,000 producers.
                 let allowance = cx.budget.remaining(BackgroundTask::Producers);
                 let mut left = allowance;
-                if !partition.log.expire_producers(cx.now.unix_ms, &mut left) {
+                if !partition.log.expire_producers(cx.retention_unix_ms(), &mut left) {
                     sweep.cursor = before;
                 }
                 partition.charge_producers(cx);
@@ -102,7 +102,11 @@ impl Replicas {
                 }
                 let before = partition.log.log_start_offset();
                 let keeps_records = partition.keeps_cut(cx, &self.dirs);
-                partition.retain(cx.now.unix_ms, keeps_records, cx.io_queue(partition.io_queue));
+                partition.retain(
+                    cx.retention_unix_ms(),
+                    keeps_records,
+                    cx.io_queue(partition.io_queue),
+                );
                 if partition.log.log_start_offset() > before {
                     // A DeleteRecords at the leader may wait for the start offset of this follower.
                     self.partitions.shard_of_mut(&key).on_start_moved(key);

@@ -611,3 +611,27 @@ fn take_turns(partitions: i32, retention_check_ms: &str) {
     }
     assert_eq!(turns, [0, 1, 0, 1]);
 }
+
+#[test]
+fn retention_believes_a_clock_that_has_jumped_ahead_only_after_an_hour() {
+    const MONTH_MS: i64 = 30 * 86_400_000;
+    let ahead_ms = |harness: &Harness| {
+        let mut snapshot = crate::control_plane::metrics::MetricsSnapshot::default();
+        harness.state_machines.node.collect_metrics(&mut snapshot);
+        snapshot.clock_ahead_ms
+    };
+    let mut harness = Harness::new(&[("log.retention.check.interval.ms", "60000")]);
+    harness.create_topic("t", 1, &[]);
+    append(&mut harness, &["a"]);
+    harness.now.unix_ms += MONTH_MS;
+    harness.pass_ms(55 * 60_000);
+    assert_eq!(values(&fetched(harness.call(11, &fetch(0, 0, 1)))), ["a"]);
+    assert_eq!(ahead_ms(&harness), MONTH_MS);
+    harness.pass_ms(10 * 60_000);
+    let response = fetched(harness.call(11, &fetch(0, 0, 1)));
+    assert_eq!(
+        response.responses[0].partitions[0].error_code,
+        ErrorCode::OFFSET_OUT_OF_RANGE
+    );
+    assert_eq!(ahead_ms(&harness), 0);
+}

@@ -169,6 +169,8 @@ export default {
   "The active controller does not respond, so the state of the voters is unknown.": "Le contrôleur actif ne répond pas : l’état des votants est inconnu.",
   "{0} folders in {1} are no longer assigned to this broker, and take {2} MiB.": "{0} dossiers de {1} ne sont plus attribués à ce broker et occupent {2} Mio.",
   "Their names end in -stray. Delete them once you have checked that their topics lack no records. The broker may keep running.": "Leur nom se termine par -stray. Supprimez-les après avoir vérifié qu’il ne manque rien à leurs topics. Le broker peut continuer à tourner.",
+  "The clock is {0} seconds ahead of its earlier readings or of the controller's. Retention goes by the earlier time.": "L’horloge a {0} secondes d’avance sur ses relevés précédents ou sur celle du contrôleur. La rétention suit l’heure la moins avancée.",
+  "Synchronize the clocks of all nodes. If this one is right, as after the machine has slept, and the controller's agrees, this ends within an hour.": "Synchronisez les horloges de tous les nœuds. Si celle-ci est juste, par exemple après une mise en veille, et que celle du contrôleur concorde, cela cesse dans l’heure.",
   "{0} of {1} brokers take part.": "Brokers actifs : {0} sur {1}.",
   "Start those that are missing; `klamm cluster` lists the active ones.": "Démarrez ceux qui manquent ; `klamm cluster` liste ceux qui sont actifs.",
   "{0} partitions have no leader: they can be neither read nor written.": "{0} partitions n’ont pas de leader : on ne peut ni les lire ni y écrire.",

@@ -97,4 +97,7 @@ pub struct BrokerHeartbeatResponse {
     pub is_fenced: bool,
     /// Whether it may stop now.
     pub should_shut_down: bool,
+    /// Klamm's own: the controller's time, in milliseconds since 1970.
+    #[field(default = "-1", tag = 20_000, tagged = "0+", own)]
+    pub unix_ms: i64,
 }

@@ -232,6 +232,23 @@ fn a_follower_whose_records_have_all_expired_joins_the_isr() {
 }
 
 #[test]
+fn a_broker_whose_clock_is_ahead_of_the_controllers_deletes_no_record_early() {
+    let mut run = begin_on(&SEPARATE, 1);
+    writes_on(&mut run);
+    let (leader, _) = first_partition(&run);
+    // After a start, only the controller can tell that the clock is wrong.
+    run.hosts[leader].end(ProcessEnd::Kill);
+    run.hosts[leader].skew_ms = 30 * 86_400_000;
+    pass_ms(&mut run, 15_000);
+    let node = run.hosts[leader].node().unwrap();
+    let key = LogKey {
+        topic_id: node.image().topic_by_name(replicated::TOPIC).unwrap().id,
+        partition: 0,
+    };
+    assert_eq!(node.replica(&key).unwrap().0.log_start_offset(), 0);
+}
+
+#[test]
 fn brokers_that_reach_only_the_controller_acknowledge_nothing_alone_and_keep_their_isrs_still() {
     let mut run = begin_on(&SEPARATE, 1);
     for host in 0..BROKERS {

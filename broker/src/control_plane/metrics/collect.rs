@@ -108,6 +108,7 @@ impl ControlPlane {
             space: disk.space.map(|space| (space.total, space.usable)),
         });
         snapshot.dirs = dirs.collect();
+        snapshot.clock_ahead_ms = self.cx.retention_clock.ahead_ms(self.cx.now);
         snapshot.strays = self.replicas.dirs().iter().filter_map(Disk::strays).collect();
     }
 

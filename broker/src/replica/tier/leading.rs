@@ -197,7 +197,8 @@ impl TierLeader {
 
     /// The change that the controller should commit, if any.
     pub(crate) fn step(&mut self, cx: &Context, partition: &Partition) -> Option<TierStep> {
-        let (local, now_ms) = (partition.log.log_start_offset(), cx.now.unix_ms);
+        let local = partition.log.log_start_offset();
+        let now_ms = cx.retention_unix_ms();
         let committed = match (&partition.tier, partition.config.tier) {
             (None, None) => return None,
             (None, Some(_)) => {
@@ -306,8 +307,8 @@ impl TierLeader {
     }
 
     fn retention(&self, cx: &Context, partition: &Partition, pointer: &TierPointer) -> Option<TierRetention> {
-        let retention =
-            (cx.now.elapsed_ms >= self.trim_ms).then(|| tier_retention(partition, pointer, cx.now.unix_ms));
+        let retention = (cx.now.elapsed_ms >= self.trim_ms)
+            .then(|| tier_retention(partition, pointer, cx.retention_unix_ms()));
         retention.filter(|retention| pointer.needs_trim(*retention))
     }
 

@@ -211,6 +211,16 @@ fn check_disks(snapshot: &MetricsSnapshot, report: ReportProblem<'_>) {
             "Their names end in -stray. Delete them once you have checked that their topics lack no records. The broker may keep running.",
         );
     }
+    if snapshot.clock_ahead_ms > 0 {
+        report(
+            "KlammClockAhead",
+            format!(
+                "The clock is {} seconds ahead of its earlier readings or of the controller's. Retention goes by the earlier time.",
+                snapshot.clock_ahead_ms / 1000
+            ),
+            "Synchronize the clocks of all nodes. If this one is right, as after the machine has slept, and the controller's agrees, this ends within an hour.",
+        );
+    }
     if snapshot.damage.damaged > 0 {
         report(
             "KlammLogDamaged",
@@ -568,12 +578,14 @@ mod tests {
         keys.authority_ends_ms = Some(NOW_MS - 1);
         figures.snapshot.keys = vec![keys];
         figures.snapshot.damage.damaged = 1;
+        figures.snapshot.clock_ahead_ms = 120_000;
         let found = names(&figures);
         let expected = [
             "KlammNotRegistered",
             "KlammLogDirFailed",
             "KlammLogDirFull",
             "KlammLogDirNearlyFull",
+            "KlammClockAhead",
             "KlammLogDamaged",
             "KlammTransactionStuck",
             "KlammConsumersBehind",

@@ -233,6 +233,8 @@ impl MetricWriter<'_> {
             help,
             snapshot.strays.iter().map(|dir| dir.logs).sum::<usize>(),
         )?;
+        let help = "Seconds by which the clock has jumped ahead, or is ahead of the controller's. Retention goes by the earlier time.";
+        self.gauge("klamm_clock_ahead_seconds", help, snapshot.clock_ahead_ms / 1000)?;
         let help = "Logs that are being opened; after a crash, this takes as long as checking them.";
         self.gauge("klamm_logs_opening", help, snapshot.opening)?;
         let help = "Open transactions, and those whose markers are not in all partitions yet.";
