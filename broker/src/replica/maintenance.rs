@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use klamm_storage::LogKey;
+use klamm_storage::{IoJob, LogKey};
 
 use crate::base::deadlines::Deadlines;
 use crate::base::limits::COMPACTION_KEYS_BYTES;
 use crate::base::work_budget::BackgroundTask;
 use crate::context::Context;
+use crate::metadata::internal_topics::is_internal;
 use crate::replica::partition::Partition;
 use crate::shard_report::ReplicaEvent;
 use crate::state_memory::{MemoryLimit, MemoryShare};
@@ -169,8 +170,17 @@ impl Partition {
     /// offset only once that is durable.
     #[cold]
     pub(super) fn on_deleted(&mut self, cx: &mut Context, key: LogKey) {
+        self.erase_deleted(cx.now.unix_ms, cx.io_queue(self.io_queue));
         self.flush_within(cx, key, DELETED_FLUSH_MS);
         cx.emit(ReplicaEvent::CheckpointDue);
+    }
+
+    /// Lets the bytes of deleted records leave the newest segment. A tier closes its segments itself, and coordinators
+    /// delete only records that later ones replace.
+    pub(super) fn erase_deleted(&mut self, now_ms: i64, jobs: &mut Vec<IoJob>) {
+        if !self.is_tiered() && !is_internal(&self.topic) {
+            self.log.erase_deleted(now_ms, jobs);
+        }
     }
 
     fn flush_within(&mut self, cx: &mut Context, key: LogKey, wait_ms: u64) {

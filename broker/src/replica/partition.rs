@@ -707,6 +707,7 @@ impl Partition {
             false => self.high_watermark,
         };
         self.log.retain(now_ms, end, jobs);
+        self.erase_deleted(now_ms, jobs);
         let expiration_ms = self.log.config().producer_expiration_ms;
         self.beginning
             .retain(|_, beginning| now_ms.saturating_sub(beginning.since_ms) < expiration_ms);

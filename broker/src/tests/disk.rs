@@ -474,6 +474,32 @@ fn deleted_records_stay_deleted_after_a_clean_stop_and_after_a_kill() {
 }
 
 #[test]
+fn a_deletion_of_all_records_removes_the_newest_segment() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    append(&mut harness, 0, "erased");
+    let topic = DeleteRecordsTopic {
+        name: "t".into(),
+        partitions: vec![DeleteRecordsPartition {
+            partition_index: 0,
+            offset: -1,
+        }],
+    };
+    let request = DeleteRecordsRequest {
+        topics: vec![topic],
+        timeout_ms: 1_000,
+    };
+    harness.call(2, &request);
+    let mut segments = harness.names("/a/t-0");
+    segments.retain(|name| name.contains(".log"));
+    assert_eq!(segments, ["00000000000000000001.log"]);
+    let mut harness = harness.restart();
+    let response = partitions_of(harness.call(9, &produce(-1, &[(0, batch(&["next"]))])));
+    assert_eq!((response[0].error_code, response[0].base_offset), (NONE, 1));
+    assert!(!harness.names("/a").contains(&"klamm-lost".to_owned()));
+}
+
+#[test]
 fn a_removed_directory_is_noticed_and_the_other_keeps_working() {
     let mut harness = harness();
     append(&mut harness, 1, "b");

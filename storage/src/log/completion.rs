@@ -55,6 +55,7 @@ impl Log {
                     self.snapshots.retain(|(offset, _)| *offset > written);
                 }
                 self.synced(end_offset, current);
+                self.delete_erased(jobs);
             }
             IoOutcome::Truncated(truncated) => progress.lost_from = self.truncated(*truncated, jobs),
             IoOutcome::Damaged(damage) => {

@@ -16,6 +16,10 @@ const FLUSH_BYTES: u64 = 64 << 20;
 /// A log that never had a producer and is at most this large gets no snapshot when it is closed.
 const SHORT_BYTES: u64 = 64 << 10;
 
+/// The least time between two rolls for deleted records. A roll costs several syncs, and some clients delete records as
+/// soon as they have read them.
+const ERASE_PAUSE_MS: u64 = 60_000;
+
 impl Log {
     /// Syncs everything appended so far, once it is written. The recovery point moves when the sync is done.
     pub fn flush(&mut self, jobs: &mut Vec<IoJob>) {
@@ -105,9 +109,33 @@ impl Log {
             self.log_start_offset = self.log_start_offset.max(offset.min(self.written_end));
             self.forget_missing_before(offset.min(self.written_end), jobs);
             self.epochs_changed |= self.epochs.truncate_from_start(self.log_start_offset);
-            self.delete_first_segments(self.segments_below_start(), jobs);
+            self.delete_first_segments(self.segments_below(self.log_start_offset), jobs);
         }
         self.log_start_offset
+    }
+
+    /// Rolls the active segment if it has deleted records, so that their bytes leave the disk once all of its records are
+    /// deleted or expired. Does nothing soon after such a roll, so call it regularly too.
+    pub fn erase_deleted(&mut self, now_ms: i64, jobs: &mut Vec<IoJob>) {
+        let has_paused = self
+            .erased_ms
+            .is_none_or(|at_ms| now_ms.abs_diff(at_ms) >= ERASE_PAUSE_MS);
+        if has_paused && self.log_start_offset > self.active().0 {
+            self.erased_ms = Some(now_ms);
+            self.close_segment(now_ms, jobs);
+        }
+    }
+
+    /// Deletes a segment that [`Log::erase_deleted`] has rolled. It waits for the segment's sync: after a power cut,
+    /// recovery would take a short segment before the next one for a loss.
+    pub(super) fn delete_erased(&mut self, jobs: &mut Vec<IoJob>) {
+        if self.erased_ms.is_none() || self.phase != LogPhase::Open || self.truncation.is_some() {
+            return;
+        }
+        let count = self.segments_below(self.log_start_offset.min(self.flush.unsynced_base));
+        if count > 0 {
+            self.delete_first_segments(count, jobs);
+        }
     }
 
     /// Lets the next records begin a new segment, so that all present ones can be deleted. Does nothing during a truncation.
@@ -465,16 +493,14 @@ impl Log {
         }
     }
 
-    /// How many segments lie wholly below the log start.
-    fn segments_below_start(&self) -> usize {
+    /// How many segments lie wholly below an offset.
+    fn segments_below(&self, offset: i64) -> usize {
         let next_bases = self.segments.keys().skip(1);
-        next_bases
-            .take_while(|next| **next <= self.log_start_offset)
-            .count()
+        next_bases.take_while(|next| **next <= offset).count()
     }
 
     fn delete_expired(&mut self, high_watermark: i64, jobs: &mut Vec<IoJob>) -> usize {
-        let mut expired = self.segments_below_start();
+        let mut expired = self.segments_below(self.log_start_offset);
         let mut excess = match self.config.retention_bytes {
             Some(limit) if self.config.delete => self.size_bytes().saturating_sub(limit),
             _ => 0,

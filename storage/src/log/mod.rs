@@ -207,6 +207,8 @@ pub struct Log {
     is_kept: bool,
     /// Jobs in flight that remove segments below the log start.
     deletes: u32,
+    /// When [`Log::erase_deleted`] has last rolled a segment.
+    erased_ms: Option<i64>,
     /// The result of a compaction is being put in place.
     swapping: bool,
     /// A compaction found damage.
@@ -502,6 +504,7 @@ impl Log {
             compacting: false,
             is_kept: false,
             deletes: 0,
+            erased_ms: None,
             swapping: false,
             uncleanable: false,
             damage: None,

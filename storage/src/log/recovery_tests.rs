@@ -508,6 +508,41 @@ fn a_flushed_start_outlasts_a_crash_without_any_checkpoint() {
 }
 
 #[test]
+fn deleted_records_leave_the_disk_with_the_active_segment() {
+    let segments = |bench: &Bench| {
+        let files = bench.files();
+        Vec::from_iter(
+            files
+                .iter()
+                .filter_map(|name| segment::offset_of(name, segment::LOG)),
+        )
+    };
+    let trim = |bench: &mut Bench, offset: i64, now_ms: i64| {
+        bench.log.delete_records_before(offset, &mut bench.jobs);
+        bench.log.erase_deleted(now_ms, &mut bench.jobs);
+        bench.log.flush_start(&mut bench.jobs);
+        bench.settle();
+    };
+    let mut bench = bounded();
+    trim(&mut bench, 5, 1_000);
+    assert_eq!(segments(&bench), [5]);
+    for _ in 0..2 {
+        bench.append(vec![batch(&[0; 100], 1)]);
+    }
+    bench.settle();
+    trim(&mut bench, 6, 2_000);
+    assert_eq!(bench.log.segment_count(), 1, "it has just rolled");
+    trim(&mut bench, 6, 61_000);
+    bench.append(vec![batch(&[0; 100], 1)]);
+    bench.settle();
+    assert_eq!(segments(&bench), [5, 7]);
+    trim(&mut bench, 7, 62_000);
+    assert_eq!(segments(&bench), [7]);
+    let bench = Bench::open(bench.fs.kill(), &small(), |_| {});
+    assert_eq!(bench.offsets(), [7]);
+}
+
+#[test]
 fn a_stored_start_hides_no_record_of_a_log_that_is_shorter_since() {
     for is_reset in [true, false] {
         let mut bench = bounded();
