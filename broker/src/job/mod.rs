@@ -97,8 +97,14 @@ pub enum Job {
     Measure(RequestId, IoQueueId, PathBuf),
     /// Put aside a log that no topic owns.
     SetStray(IoQueueId, Arc<LogDir>, FoundLog),
-    /// Remove the stray logs of topics that are deleted by this metadata.
-    RemoveStrays(IoQueueId, Arc<LogDir>, Arc<klamm_consensus::MetadataImage>),
+    /// Remove the stray logs of topics that are deleted by this metadata. With a time, also their records that were set
+    /// aside until then.
+    RemoveStrays(
+        IoQueueId,
+        Arc<LogDir>,
+        Arc<klamm_consensus::MetadataImage>,
+        Option<i64>,
+    ),
     /// Remove a log that is not open.
     RemoveLog(RemoveLog),
     /// Check that a directory still exists and has space.
@@ -123,6 +129,8 @@ pub struct CheckDir {
     pub(crate) reserve: Option<DiskReserve>,
     /// It tells whether a failover has lost the records that a drill has set aside.
     pub(crate) image: Arc<klamm_consensus::MetadataImage>,
+    /// The topics whose set-aside records are to be removed, with the times of their deletions.
+    pub(crate) deleted_topics: Vec<(String, i64)>,
     /// Milliseconds since 1970.
     pub(crate) now_ms: i64,
 }
@@ -734,8 +742,15 @@ impl Job {
                 let result = dir.set_stray(&log).map(drop);
                 JobDone::PutAside(io_queue, log, result)
             }
-            Job::RemoveStrays(io_queue, dir, image) => {
-                JobDone::Done(io_queue, dir.remove_strays(|id| image.was_topic_deleted(id)))
+            Job::RemoveStrays(io_queue, dir, image, deleted_ms) => {
+                let topics = dir.remove_strays(|id| image.was_topic_deleted(id));
+                let removed = topics.and_then(|topics| match deleted_ms {
+                    Some(deleted_ms) => topics
+                        .iter()
+                        .try_for_each(|topic| dir.remove_set_aside(topic, deleted_ms)),
+                    None => Ok(()),
+                });
+                JobDone::Done(io_queue, removed)
             }
             Job::RemoveLog(job) => {
                 let result = job.dir.remove_log(&job.name.0, job.key);
@@ -750,6 +765,9 @@ impl Job {
                 });
                 let space = fs.space(job.dir.path()).ok();
                 let checked = checked.and_then(|taken| {
+                    for (topic, deleted_ms) in &job.deleted_topics {
+                        job.dir.remove_set_aside(topic, *deleted_ms)?;
+                    }
                     let losses = job
                         .dir
                         .losses_after_takeover(job.now_ms, &|log| job.takeover_end(log))?;

@@ -80,6 +80,8 @@ pub(crate) struct Disk {
     pub(super) stall: StallState,
     /// The losses of records that are recorded in the directory, as of its latest check.
     pub losses: Vec<LossNote>,
+    /// The deleted topics whose set-aside records are still to be removed, with the times of their deletions.
+    pub(super) deleted_topics: BTreeMap<String, i64>,
     /// The search for removed segments goes on after this log.
     pub presence_behind: Option<LogKey>,
 }
@@ -181,8 +183,19 @@ impl Disk {
             stall: StallState::default(),
             device: None,
             losses: Vec::new(),
+            deleted_topics: BTreeMap::new(),
             presence_behind: None,
         }
+    }
+
+    /// Takes the deleted topics whose logs are gone. Until then, a job may still be setting records aside.
+    pub(super) fn take_deleted_topics(&mut self) -> Vec<(String, i64)> {
+        let taken = &self.taken;
+        let gone = self.deleted_topics.extract_if(.., |topic, _| {
+            let logs = (topic.clone(), 0)..=(topic.clone(), i32::MAX);
+            taken.range(logs).next().is_none()
+        });
+        gone.collect()
     }
 
     /// The id of the directory; `None` if its disk failed at the start.

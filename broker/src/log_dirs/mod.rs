@@ -80,6 +80,12 @@ pub(crate) struct LogLocation {
     pub is_missing: bool,
 }
 
+/// The time up to which the set-aside records of a topic that is found deleted go with it. `None` in a cluster with a
+/// link, which deletes mirrors itself after it has set them aside: nobody has asked to give those records up.
+fn set_aside_removal_ms(cx: &Context) -> Option<i64> {
+    (!cx.config.is_linked()).then_some(cx.now.unix_ms)
+}
+
 impl LogDirs {
     pub(crate) fn new(
         disks: Vec<Disk>,
@@ -369,6 +375,16 @@ impl LogDirs {
             disk.stale.insert(name.clone());
             log.delete(dir.delete_path(&name.0, key), cx.io_queue(io_queue));
             self.removing.insert(key, RemovedLog { io_queue, name, log });
+        }
+    }
+
+    /// Lets the next check of each directory remove the records that were set aside from a topic.
+    pub(crate) fn on_topic_deleted(&mut self, cx: &Context, topic: &str) {
+        let Some(deleted_ms) = set_aside_removal_ms(cx) else {
+            return;
+        };
+        for disk in self.disks.iter_mut().filter(|disk| !disk.failed) {
+            disk.deleted_topics.insert(topic.to_owned(), deleted_ms);
         }
     }
 

@@ -17,7 +17,7 @@ use klamm_storage::sys::Shortage;
 use crate::IoQueueId;
 use crate::context::{Context, Notification};
 use crate::job::{CheckDir, DirCheck, DiskReserve, Job, OpenLog};
-use crate::log_dirs::{Disk, LogDirs, NO_SPACE, SpaceState};
+use crate::log_dirs::{Disk, LogDirs, NO_SPACE, SpaceState, set_aside_removal_ms};
 
 /// The delay before the reserve is freed, and between two checks whether queued records would use it up.
 const FREE_AFTER_MS: u64 = 200;
@@ -196,6 +196,7 @@ impl LogDirs {
                     }),
                 };
                 cx.job(Job::CheckDir(CheckDir {
+                    deleted_topics: disk.take_deleted_topics(),
                     io_queue,
                     dir,
                     reserve,
@@ -243,7 +244,8 @@ impl LogDirs {
         disk.space = checked.space.or(disk.space);
         disk.losses = checked.losses;
         if let Some(dir) = disk.working_dir().filter(|dir| dir.stray_count() > 0) {
-            cx.job(Job::RemoveStrays(io_queue, dir, cx.image.clone()));
+            let deleted_ms = set_aside_removal_ms(cx);
+            cx.job(Job::RemoveStrays(io_queue, dir, cx.image.clone(), deleted_ms));
         }
         let before = disk.space_state;
         // Otherwise records could take the last block without an error, and the first write to fail would be a coordinator's.

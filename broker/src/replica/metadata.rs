@@ -297,6 +297,7 @@ impl Replicas {
     fn forget(&mut self, cx: &mut Context, topic: &Topic) {
         self.configs.remove(&topic.id);
         self.counter_map.forget(topic.id);
+        self.dirs.on_topic_deleted(cx, &topic.name);
         self.partitions.counts(topic.id, None);
         for index in 0..partition_count(topic) {
             let key = LogKey {

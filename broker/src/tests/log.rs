@@ -528,6 +528,28 @@ fn a_log_that_outlived_its_topic_is_removed_but_that_of_an_unknown_topic_is_kept
 }
 
 #[test]
+fn the_set_aside_records_of_a_deleted_topic_are_removed_with_it() {
+    for is_killed in [false, true] {
+        let mut harness = Harness::new(&[]);
+        harness.create_topic("t", 1, &[]);
+        append(&mut harness, &["erased"]);
+        let folder = |log: &str| format!("{log}.0.1.1699999999000.truncated");
+        for log in ["t-0", "t-1-0"] {
+            harness.make_dir(&format!("/a/klamm-lost/{}", folder(log)));
+        }
+        if is_killed {
+            harness.stall_io_queues();
+        }
+        delete_topic(&mut harness);
+        if is_killed {
+            harness = harness.restart();
+        }
+        harness.pass_ms(15_000);
+        assert_eq!(harness.names("/a/klamm-lost"), [folder("t-1-0")], "{is_killed}");
+    }
+}
+
+#[test]
 fn one_event_expires_few_producers_and_a_sweep_expires_all() {
     let mut node = Harness::new(&[
         ("producer.id.expiration.ms", "1"),

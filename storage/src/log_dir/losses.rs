@@ -13,7 +13,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::LogDir;
+use super::{LogDir, parse_name};
 use crate::segment::ignore_not_found;
 use crate::sys::Fs;
 
@@ -157,23 +157,8 @@ impl LogDir {
         takeover_end: &dyn Fn(&str) -> Option<i64>,
     ) -> io::Result<Vec<LossNote>> {
         let all = self.path.join(LOSSES_DIR);
-        if !self.fs.exists(&all)? {
-            return Ok(Vec::new());
-        }
-        // An operator may be removing the folder, or have put a file of that name there.
-        let names = match self.fs.list_names(&all) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
-                Vec::new()
-            }
-            names => names?,
-        };
         let mut notes = Vec::new();
-        for (name, _) in names.into_iter().filter(|(_, is_dir)| *is_dir) {
+        for name in self.loss_folders()? {
             let spare = LossNote::parse_spare(&name);
             let is_spare = spare.is_some();
             let Some(mut note) = spare.or_else(|| LossNote::parse(&name)) else {
@@ -198,5 +183,50 @@ impl LogDir {
             }
         }
         Ok(notes)
+    }
+
+    /// Removes the records that were set aside up to `deleted_ms` from a topic that was deleted then. A folder whose name
+    /// is cut may belong to another topic, and stays until it expires.
+    pub fn remove_set_aside(&self, topic: &str, deleted_ms: i64) -> io::Result<()> {
+        let all = self.path.join(LOSSES_DIR);
+        let is_doomed = |note: LossNote| {
+            note.kind == LossKind::Truncated
+                && note.at_ms <= deleted_ms
+                && note.log.len() < LOG_NAME_BYTES_MAX
+                && parse_name(&note.log).is_some_and(|(name, _)| name == topic)
+        };
+        for name in self.loss_folders()? {
+            if LossNote::parse(&name).is_some_and(is_doomed) {
+                tracing::info!(
+                    folder = name.as_str(),
+                    "removing the set-aside records of a deleted topic"
+                );
+                ignore_not_found(self.fs.remove_dir_all(&all.join(name)))?;
+                ignore_not_found(self.fs.sync_dir(&all))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The names of the folders in [`LOSSES_DIR`].
+    fn loss_folders(&self) -> io::Result<Vec<String>> {
+        let all = self.path.join(LOSSES_DIR);
+        if !self.fs.exists(&all)? {
+            return Ok(Vec::new());
+        }
+        // An operator may be removing the folder, or have put a file of that name there.
+        let names = match self.fs.list_names(&all) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                Vec::new()
+            }
+            names => names?,
+        };
+        let folders = names.into_iter().filter(|(_, is_dir)| *is_dir);
+        Ok(folders.map(|(name, _)| name).collect())
     }
 }

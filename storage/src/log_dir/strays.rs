@@ -1,14 +1,14 @@
 //! Logs that [`LogDir::set_stray`] has put aside. They may have the only copy of records, so they stay until their topic
 //! is known to be deleted, or an operator removes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::TopicId;
 
-use super::LogDir;
+use super::{LogDir, parse_name};
 use crate::names::remove_log_dir;
 use crate::segment::ignore_not_found;
 
@@ -62,7 +62,9 @@ impl LogDir {
     }
 
     /// Removes the stray logs of deleted topics, forgets those that an operator has removed, and measures the others.
-    pub fn remove_strays(&self, is_deleted: impl Fn(TopicId) -> bool) -> io::Result<()> {
+    /// Returns the names of the topics whose logs it has removed.
+    pub fn remove_strays(&self, is_deleted: impl Fn(TopicId) -> bool) -> io::Result<BTreeSet<String>> {
+        let mut topics = BTreeSet::new();
         let strays = self.strays.all().clone();
         for (name, StrayLog { topic_id, bytes }) in strays {
             let path = self.path.join(&name);
@@ -88,9 +90,13 @@ impl LogDir {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                     tracing::warn!(path = %path.display(), %error, "cannot remove a log of a deleted topic");
                 }
-                removed => removed.inspect_err(|_| self.strays.note(&name))?,
+                removed => {
+                    removed.inspect_err(|_| self.strays.note(&name))?;
+                    let log = name.rsplit_once('.').and_then(|(log, _)| parse_name(log));
+                    topics.extend(log.map(|(topic, _)| topic.to_owned()));
+                }
             }
         }
-        Ok(())
+        Ok(topics)
     }
 }
