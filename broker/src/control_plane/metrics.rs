@@ -106,8 +106,6 @@ pub struct MetricsSnapshot {
     pub tail_bytes: usize,
     /// The state that takes no new entries once it can neither borrow memory nor forget anything.
     pub state_usage: Vec<StateUsage>,
-    /// Bytes of the producers that logs remember. Their share is a cache, which may well be full.
-    pub producer_bytes: usize,
     /// How many producers were forgotten for lack of memory while they might still retry a batch.
     pub forgotten_recent_producers: u64,
     /// Whether that has happened in the last hour.

@@ -82,6 +82,7 @@ impl ReplicaShard {
             partition.log.refused(inspected.batch.header());
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
+        partition.admit_producer(cx, inspected.batch.header())?;
         partition.check_repetition(inspected.batch.header())?;
         partition.check_transaction_gap(inspected.batch.header(), cx.now.elapsed_ms)?;
         let (now_ms, jobs) = (cx.now.unix_ms, cx.io_queue(partition.io_queue));

@@ -1,25 +1,36 @@
 //! Forgets the producers that have been idle longest, when those of all logs can borrow no more memory.
 //!
+//! A forgotten producer's retry would be written twice. So one that may still retry stays, and leaders refuse new
+//! producers instead. A follower or a recovered log can refuse none: only once those have used up the reserve beyond the
+//! capacity are recent producers forgotten.
+//!
 //! Each log has its producers in the order of their last writes. A round notes the first of each log, and then merges
 //! these orders until a tenth of the capacity is free. So an append maintains no order across logs.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use klamm_protocol::ErrorCode;
+use klamm_protocol::record::BatchHeader;
 use klamm_storage::LogKey;
 
 use crate::base::limits::{PRODUCER_RETRY_MS, PRODUCERS_KEPT_MIN};
 use crate::base::work_budget::BackgroundTask;
+use crate::codec::produced::BatchRejection;
 use crate::context::Context;
 use crate::replica::Replicas;
 use crate::replica::partition::Partition;
 use crate::shard_report::ReplicaEvent;
-use crate::state_memory::PRODUCER_BYTES;
+use crate::state_memory::{PRODUCER_BYTES, StateUsage};
 
 /// A round ends when the producers take this part of their capacity.
 const TARGET_PERCENT: usize = 90;
 
-/// The pause after a round that has left only open transactions.
+/// Transactional producers, such as those of the platform's parts, are admitted up to this part of the capacity. Their
+/// ids have a bound of their own. It lies within the reserve, even if the producers have borrowed all they can.
+const TRANSACTIONAL_PERCENT: usize = 102;
+
+/// The pause after a round that has left only recent producers and open transactions.
 const BACKOFF_MS: u64 = 1_000;
 
 /// How long the health check reports that recent producers were forgotten.
@@ -29,6 +40,8 @@ const REPORTED_MS: u64 = 3_600_000;
 pub(super) struct ProducerEviction {
     round: Option<EvictionRound>,
     not_before_ms: u64,
+    /// When a round has last ended with the capacity still used up.
+    exhausted_ms: Option<u64>,
     /// How many producers were forgotten while they might still retry a batch, and when the last of them was.
     recent_count: u64,
     last_recent_ms: Option<u64>,
@@ -49,6 +62,12 @@ struct EvictionCandidate {
     key: LogKey,
 }
 
+impl EvictionCandidate {
+    fn may_retry(&self, now_ms: i64) -> bool {
+        now_ms.abs_diff(self.last_write_ms.0) < PRODUCER_RETRY_MS
+    }
+}
+
 impl Partition {
     /// Updates the memory that the log's producers count for. Starts an eviction if they have grown beyond their capacity.
     pub(super) fn charge_producers(&mut self, cx: &mut Context) {
@@ -59,6 +78,33 @@ impl Partition {
         if has_grown && charge.meter().is_full() {
             cx.emit(ReplicaEvent::TooManyProducers);
         }
+    }
+
+    /// Refuses the batch of a producer that the log does not know, while the producers have no memory left. Of the errors
+    /// that every client retries, NOT_ENOUGH_REPLICAS says that nothing was written.
+    pub(super) fn admit_producer(
+        &mut self,
+        cx: &mut Context,
+        header: &BatchHeader,
+    ) -> Result<(), BatchRejection> {
+        let percent = if header.is_transactional() {
+            TRANSACTIONAL_PERCENT
+        } else {
+            100
+        };
+        if !header.has_producer_id()
+            || self.log.producer_count() < PRODUCERS_KEPT_MIN
+            || self.counters.producer_charge.meter().fits_in_percent(percent, 0)
+            || self.log.producer(header.producer_id).is_some()
+        {
+            return Ok(());
+        }
+        self.log.refused(header);
+        cx.emit(ReplicaEvent::TooManyProducers);
+        Err(BatchRejection {
+            message: Some("the broker has no memory for a further producer: reuse producers, or raise klamm.memory.bytes".into()),
+            ..ErrorCode::NOT_ENOUGH_REPLICAS.into()
+        })
     }
 
     fn eviction_candidate(&self, key: LogKey, now_ms: i64) -> Option<EvictionCandidate> {
@@ -88,11 +134,21 @@ impl Replicas {
                 round.cursor = self.partitions.key_after(round.cursor);
                 round.is_scanned = round.cursor.is_none();
                 round.cursor
-            } else if let Some(candidate) = round.candidates.pop() {
+            } else if let Some(candidate) = round.candidates.pop()
+                && (!candidate.may_retry(cx.now.unix_ms) || meter.is_overdrawn_by_growth())
+            {
                 self.evict_candidate(cx, &candidate);
                 Some(candidate.key)
             } else {
                 self.producer_eviction.not_before_ms = cx.now.elapsed_ms + BACKOFF_MS;
+                if meter.is_full() {
+                    if !self.refuses_producers(cx) {
+                        tracing::warn!(
+                            "new producers are refused for lack of memory: reuse producers, or raise klamm.memory.bytes"
+                        );
+                    }
+                    self.producer_eviction.exhausted_ms = Some(cx.now.elapsed_ms);
+                }
                 return;
             };
             if let Some(key) = visited
@@ -140,6 +196,20 @@ impl Replicas {
             self.producer_eviction.recent_count += 1;
             self.producer_eviction.last_recent_ms = Some(cx.now.elapsed_ms);
         }
+    }
+
+    /// Whether recent producers have lately used up the capacity.
+    fn refuses_producers(&self, cx: &Context) -> bool {
+        let exhausted_ms = self.producer_eviction.exhausted_ms;
+        exhausted_ms.is_some_and(|at_ms| cx.now.elapsed_ms < at_ms + PRODUCER_RETRY_MS)
+    }
+
+    /// The memory of the producers. It has a capacity only while new ones are refused: idle ones make way, so they may
+    /// well fill it.
+    pub(crate) fn producer_usage(&self, cx: &Context) -> StateUsage {
+        let mut usage = self.counter_map.producer_meter.usage_as("producers");
+        usage.capacity_bytes = usage.capacity_bytes.filter(|_| self.refuses_producers(cx));
+        usage
     }
 
     /// How many producers were forgotten while they might still retry a batch.

@@ -6,6 +6,7 @@ use klamm_protocol::messages::consumer_group_heartbeat::{
 };
 use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::messages::describe_transactions::DescribeTransactionsRequest;
+use klamm_protocol::messages::end_txn::EndTxnRequest;
 use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use klamm_protocol::record::{BatchBuilder, Compression};
@@ -47,18 +48,29 @@ fn used_bytes(harness: &Harness, state: &str) -> usize {
 
 /// Sends a producer's first batch, whose record is `age_ms` old. Returns its offset.
 fn write_first_batch(harness: &mut Harness, producer: i64, partition: i32, age_ms: i64) -> i64 {
+    try_first_batch(harness, producer, partition, age_ms).unwrap()
+}
+
+fn try_first_batch(
+    harness: &mut Harness,
+    producer: i64,
+    partition: i32,
+    age_ms: i64,
+) -> Result<i64, ErrorCode> {
     harness.pass_ms(1);
     let mut builder = BatchBuilder::new(Compression::None);
     builder.producer(1_000_000 + producer, 0, 0);
     builder.append(harness.now.unix_ms - age_ms, None, Some(b"x"));
     let request = produce(-1, &[(partition, Records::from(builder.finish().to_bytes()))]);
     let response = partitions_of(harness.call(9, &request)).remove(0);
-    assert_eq!(response.error_code, ErrorCode::NONE);
-    response.base_offset
+    match response.error_code {
+        ErrorCode::NONE => Ok(response.base_offset),
+        code => Err(code),
+    }
 }
 
 #[test]
-fn the_oldest_producers_of_all_logs_are_forgotten_and_only_recent_ones_are_reported() {
+fn the_oldest_producers_of_all_logs_are_forgotten_and_new_ones_wait_for_recent_ones() {
     let mut harness = restart_with_limit(transactions::broker());
     for producer in 0..150 {
         write_first_batch(&mut harness, producer, 0, 0);
@@ -70,20 +82,37 @@ fn the_oldest_producers_of_all_logs_are_forgotten_and_only_recent_ones_are_repor
     }
     assert_eq!(write_first_batch(&mut harness, 149, 0, 0), 149);
     assert_eq!(write_first_batch(&mut harness, 0, 0, 0), 150, "it is forgotten");
-    assert!(!take_snapshot(&harness).forgets_recent_producers);
+    let is_reported = |harness: &Harness| {
+        let mut usages = take_snapshot(harness).state_usage.into_iter();
+        usages.any(|usage| usage.state == "producers" && usage.capacity_bytes.is_some())
+    };
+    assert!(!is_reported(&harness));
 
-    for producer in 150..500 {
-        write_first_batch(&mut harness, producer, 1, 0);
+    let refused = (150..500)
+        .find(|producer| try_first_batch(&mut harness, *producer, 1, 0).is_err())
+        .unwrap();
+    assert!((185..195).contains(&refused), "{refused}");
+    assert_eq!(
+        try_first_batch(&mut harness, refused, 1, 0),
+        Err(ErrorCode::NOT_ENOUGH_REPLICAS)
+    );
+    for producer in 0..refused {
+        assert_eq!(
+            write_first_batch(&mut harness, producer, 1, 0),
+            producer,
+            "a retry is recognised"
+        );
     }
-    let snapshot = take_snapshot(&harness);
-    assert!(snapshot.forgets_recent_producers && snapshot.producer_bytes <= LIMIT_BYTES / 16);
+    assert!(is_reported(&harness) && !take_snapshot(&harness).forgets_recent_producers);
+    harness.pass_ms(PRODUCER_RETRY_MS + 10_000);
+    assert_eq!(write_first_batch(&mut harness, refused, 1, 0), refused);
     assert_eq!(
         write_first_batch(&mut harness, 149, 0, 0),
         149,
         "a quiet log keeps its last producers"
     );
     delete_topic(&mut harness);
-    assert_eq!(take_snapshot(&harness).producer_bytes, 0);
+    assert_eq!(used_bytes(&harness, "producers"), 0);
 }
 
 #[test]
@@ -102,7 +131,9 @@ fn a_recovered_log_with_too_many_producers_keeps_the_newest_and_its_open_transac
     );
     let mut harness = restart_with_limit(harness);
     assert_eq!(write_first_batch(&mut harness, 400, 0, 0), 400);
-    assert!(take_snapshot(&harness).producer_bytes <= LIMIT_BYTES / 16);
+    // These producers are recent, so they keep the reserve beyond the share too.
+    assert!(used_bytes(&harness, "producers") <= LIMIT_BYTES / 16 + LIMIT_BYTES / 64);
+    assert!(take_snapshot(&harness).forgets_recent_producers);
     assert_eq!(transactions::last_stable_offset(&mut harness, 0), 0);
     transactions::end(&mut harness, OLD, transactional, true);
     assert_eq!(transactions::last_stable_offset(&mut harness, 0), 501);
@@ -309,6 +340,46 @@ fn a_repeated_commit_succeeds_within_the_timeout_and_is_fenced_once_its_id_is_fo
         Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
         "as in Kafka"
     );
+}
+
+#[test]
+fn an_id_whose_transaction_has_just_ended_is_not_forgotten_for_a_new_one() {
+    let mut harness = restart_with_limit(transactions::broker());
+    let mut refusal = None;
+    for id in 0..100 {
+        let producer = init_producer(&mut harness, id);
+        if !producer.error_code.is_none() {
+            refusal = Some(producer.error_code);
+            break;
+        }
+        let add = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: id.to_string().into(),
+            v3_and_below_producer_id: producer.producer_id,
+            v3_and_below_producer_epoch: producer.producer_epoch,
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: "t".into(),
+                partitions: vec![0],
+            }],
+            ..Default::default()
+        };
+        harness.call(3, &add);
+        let end = EndTxnRequest {
+            transactional_id: id.to_string().into(),
+            producer_id: producer.producer_id,
+            producer_epoch: producer.producer_epoch,
+            committed: true,
+        };
+        assert_eq!(
+            expect_response!(EndTxn, harness.call(3, &end)).error_code,
+            ErrorCode::NONE
+        );
+        harness.pass_ms(1);
+    }
+    assert_eq!(refusal, Some(ErrorCode::POLICY_VIOLATION));
+    assert!(knows_id(&mut harness, "0"));
+    harness.pass_ms(PRODUCER_RETRY_MS);
+    assert_eq!(init_producer(&mut harness, 100).error_code, ErrorCode::NONE);
+    assert!(!knows_id(&mut harness, "0"));
 }
 
 #[test]

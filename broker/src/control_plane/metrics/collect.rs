@@ -118,7 +118,7 @@ impl ControlPlane {
         let transactions = self.coordinators.transaction_coordinator();
         snapshot.forgotten_recent_transactional_ids = transactions.forgotten_recent_ids();
         snapshot.forgets_recent_transactional_ids = transactions.forgets_recent_ids(self.cx.now);
-        snapshot.producer_bytes = self.replicas.counter_map().producer_meter.used_bytes();
+        snapshot.state_usage.push(self.replicas.producer_usage(&self.cx));
         snapshot.forgotten_recent_producers = self.replicas.forgotten_recent_producers();
         snapshot.forgets_recent_producers = self.replicas.forgets_recent_producers(&self.cx);
     }

@@ -134,7 +134,7 @@ impl TransactionCoordinator {
             .partitions
             .active_from(0)
             .filter_map(|(partition, txn_partition)| {
-                Some(Reverse((txn_partition.first_idle_ms()?, partition)))
+                Some(Reverse((txn_partition.first_idle_ms(now)?, partition)))
             });
         let mut oldest: BinaryHeap<_> = oldest.collect();
         let mut step = EvictionStep::NothingFreed;
@@ -149,7 +149,7 @@ impl TransactionCoordinator {
             let used_ms = txn_partition.forget_first_idle_id(now);
             oldest.extend(
                 txn_partition
-                    .first_idle_ms()
+                    .first_idle_ms(now)
                     .map(|idle_ms| Reverse((idle_ms, partition))),
             );
             if used_ms.is_some_and(|used_ms| now.unix_ms.saturating_sub(used_ms) < RECENT_MS) {

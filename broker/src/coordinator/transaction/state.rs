@@ -475,6 +475,12 @@ impl Transaction {
         (!self.is_open() && self.connection.is_none()).then(|| self.updated_ms.saturating_add(repeated_ms))
     }
 
+    /// Whether a transaction of the id has ended less than `most_ms` ago.
+    pub(crate) fn has_ended_within(&self, most_ms: u64, now_ms: i64) -> bool {
+        matches!(self.state, TxnState::CompleteCommit | TxnState::CompleteAbort)
+            && now_ms.abs_diff(self.updated_ms) < most_ms
+    }
+
     /// Whether it has been open for longer than its producer's timeout.
     pub(crate) fn is_timed_out(&self, now_ms: i64) -> bool {
         self.state == TxnState::Ongoing && self.started_ms.saturating_add(i64::from(self.timeout_ms)) < now_ms

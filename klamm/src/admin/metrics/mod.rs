@@ -823,9 +823,8 @@ impl MetricWriter<'_> {
         let snapshot = &figures.snapshot;
         let all = || super::health::state_memory::all_usage(snapshot);
         let used = all().map(|usage| ([("state", usage.state)], usage.used_bytes));
-        let producers = ([("state", "producers")], snapshot.producer_bytes);
         let help = "Estimated bytes of what clients make the node remember, by `state`.";
-        self.gauges("klamm_memory_state_bytes", help, used.chain([producers]))?;
+        self.gauges("klamm_memory_state_bytes", help, used)?;
         let capacities = all().filter_map(|usage| Some(([("state", usage.state)], usage.capacity_bytes?)));
         let help = "Bytes at which a `state` takes no new entries, with what it can borrow or forget. Absent without a memory limit.";
         self.gauges("klamm_memory_state_capacity_bytes", help, capacities)?;

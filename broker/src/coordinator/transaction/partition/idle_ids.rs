@@ -3,6 +3,7 @@
 use klamm_protocol::{ErrorCode, Str};
 
 use super::TransactionPartition;
+use crate::base::limits::PRODUCER_RETRY_MS;
 use crate::coordinator::transaction::records;
 use crate::coordinator::transaction::state::Transaction;
 use crate::{ConnectionId, Now};
@@ -37,9 +38,12 @@ impl TransactionPartition {
         }
     }
 
-    /// The earliest [`Transaction::idle_since_ms`] of its ids.
-    pub(crate) fn first_idle_ms(&self) -> Option<i64> {
-        self.memory.first_idle_id().map(|idle| idle.since_ms)
+    /// The earliest [`Transaction::idle_since_ms`] of its ids; `None` if that id's producer may still repeat a request of
+    /// its last transaction.
+    pub(crate) fn first_idle_ms(&self, now: Now) -> Option<i64> {
+        let idle = self.memory.first_idle_id()?;
+        let transaction = self.transactions.get(&idle.id)?;
+        (!transaction.has_ended_within(PRODUCER_RETRY_MS, now.unix_ms)).then_some(idle.since_ms)
     }
 
     /// Deletes the id that has been idle longest, as its expiry would. Returns when it was last used.
