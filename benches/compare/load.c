@@ -13,7 +13,7 @@
 // The producer is idempotent with acks=all, 64 KiB batches and 5 ms of linger; in `paced` it lingers for 1 ms, and
 // a record's latency counts from the moment when it was due, so that a producer held up by the broker does not
 // look fast. Every latency is kept, so the percentiles are exact. The first two seconds of `paced` are left out. With
-// LOAD_AUTHORITY in the environment, the client speaks TLS and trusts that file.
+// LOAD_AUTHORITY in the environment, the client speaks TLS and trusts that file. With LOAD_ACKS, the producer has those acks, and is not idempotent.
 //
 // In `single`, each producer has its own connections and one partition, and sends a record when its last one is
 // acknowledged. In `transactions`, it sends each record to another partition, and "records" counts transactions.
@@ -83,7 +83,9 @@ static void delivered(rd_kafka_t *rk, const rd_kafka_message_t *message, void *o
 
 static rd_kafka_conf_t *producer_settings(const char *codec, const char *linger_ms) {
     rd_kafka_conf_t *conf = rd_kafka_conf_new();
-    set(conf, "enable.idempotence", in_flight ? "false" : "true");
+    const char *acks = getenv("LOAD_ACKS");
+    if (acks) set(conf, "acks", acks);
+    set(conf, "enable.idempotence", in_flight || acks ? "false" : "true");
     if (in_flight) {
         set(conf, "max.in.flight", in_flight);
         // A small request would wait for the broker's delayed TCP acknowledgement of the previous one.

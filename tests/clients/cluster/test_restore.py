@@ -248,7 +248,7 @@ def test_a_node_that_starts_late_restores_the_partitions_that_only_it_has(sites,
     cluster_id = admin.list_topics().cluster_id
     for node in old:
         node.kill9()
-    monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--cluster-id', cluster_id, '--new-ticket')}")
+    monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--backup', cluster_id, '--new-ticket')}")
     late, *others = three(site, **site.store.settings, **{"klamm.storage.backup": "true"})
     bootstrap = start_all(site, others)[0].bootstrap
     eventually(lambda: "partition 0 of t: it is left out" in klamm("storage", "--bootstrap", bootstrap), "a backup without it", 120)
