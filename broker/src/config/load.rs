@@ -322,15 +322,11 @@ pub fn check_broker_config(name: &str, value: &str, one_broker: bool) -> Result<
         }
         _ => {}
     }
-    setting
-        .check(value)
+    let value = setting
+        .normalize(value)
         .map_err(|invalid| format!("Invalid value {value} for configuration {name}: {invalid}"))?;
     match setting.support {
-        Support::Refused(why)
-            if !setting
-                .default
-                .is_some_and(|default| same(setting, default, value)) =>
-        {
+        Support::Refused(why) if setting.default != Some(&value) => {
             Err(format!("{name} cannot be set: {why}"))
         }
         _ => Ok(()),

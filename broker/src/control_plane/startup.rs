@@ -32,7 +32,7 @@ use crate::control_plane::{ControlPlane, JoinState};
 use crate::coordinator::Coordinators;
 use crate::job::{CheckpointEntry, LogName};
 use crate::log_dirs::{DiscoveredLog, Disk, LogDirs, NO_SPACE, SpaceState};
-use crate::metadata::cluster::ControllerChannel;
+use crate::metadata::cluster::{ControllerChannel, is_alone};
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::known_voters::KnownVoters;
 use crate::metadata::rules::SettingRules;
@@ -309,8 +309,9 @@ impl ControlPlane {
             has_resigned: false,
         };
         control_plane.cx.metadata_index = index;
-        // A node that is the only voter has all metadata. Any other broker has to receive it before it opens its logs.
-        if alone || !control_plane.cx.config.cluster.is_broker {
+        // A single node has all metadata. Beside other brokers, even the only voter opens its logs once it has registered: until then, the
+        // metadata names it as the leader of partitions whose newest records it may have lost.
+        if is_alone(&control_plane.cx) || !control_plane.cx.config.cluster.is_broker {
             control_plane.stage = JoinState::Following;
             control_plane.follow_from_start();
         } else {

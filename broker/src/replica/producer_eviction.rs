@@ -40,7 +40,7 @@ const REPORTED_MS: u64 = 3_600_000;
 pub(super) struct ProducerEviction {
     round: Option<EvictionRound>,
     not_before_ms: u64,
-    /// When a round has last ended with the capacity still used up.
+    /// When the capacity was last used up, and no producer could be forgotten.
     exhausted_ms: Option<u64>,
     /// How many producers were forgotten while they might still retry a batch, and when the last of them was.
     recent_count: u64,
@@ -122,7 +122,7 @@ impl Replicas {
         let mut round = match self.producer_eviction.round.take() {
             Some(round) => round,
             None if is_due => EvictionRound::default(),
-            None => return,
+            None => return self.note_exhaustion(cx),
         };
         while !meter.fits_in_percent(TARGET_PERCENT, 0) {
             // Logs that are recovered bring producers faster than the budget lets them go.
@@ -141,15 +141,7 @@ impl Replicas {
                 Some(candidate.key)
             } else {
                 self.producer_eviction.not_before_ms = cx.now.elapsed_ms + BACKOFF_MS;
-                if meter.is_full() {
-                    if !self.refuses_producers(cx) {
-                        tracing::warn!(
-                            "new producers are refused for lack of memory: reuse producers, or raise klamm.memory.bytes"
-                        );
-                    }
-                    self.producer_eviction.exhausted_ms = Some(cx.now.elapsed_ms);
-                }
-                return;
+                return self.note_exhaustion(cx);
             };
             if let Some(key) = visited
                 && let Ok(partition) = self.partitions.online(&key)
@@ -159,6 +151,19 @@ impl Replicas {
                     .extend(partition.eviction_candidate(key, cx.now.unix_ms));
             }
         }
+    }
+
+    /// Called while no producer can be forgotten.
+    fn note_exhaustion(&mut self, cx: &Context) {
+        if !self.counter_map.producer_meter.is_full() {
+            return;
+        }
+        if !self.refuses_producers(cx) {
+            tracing::warn!(
+                "new producers are refused for lack of memory: reuse producers, or raise klamm.memory.bytes"
+            );
+        }
+        self.producer_eviction.exhausted_ms = Some(cx.now.elapsed_ms);
     }
 
     /// Drops the current round, whose scan has missed a log that was just opened, and counts that log's producers.

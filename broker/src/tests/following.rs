@@ -413,27 +413,24 @@ fn a_follower_gets_a_record_while_the_leader_syncs_it() {
 }
 
 #[test]
-fn a_follower_syncs_a_transaction_only_if_it_is_being_added_to_a_single_replica() {
-    let mut added = Harness::new(&[("broker.session.timeout.ms", "60000")]);
-    register(&mut added);
-    let mut request = create_topic_request("t", -1, &[]);
-    request.topics[0].replication_factor = -1;
-    request.topics[0].assignments = vec![CreatableReplicaAssignment {
-        partition_index: 0,
-        broker_ids: vec![2],
-    }];
-    added.call(7, &request);
-    assign(&mut added);
-    for (mut harness, synced_end) in [(added, 1), (follower(), 0)] {
+fn an_added_follower_syncs_only_if_it_is_to_be_the_only_replica() {
+    for (replicas, synced_end) in [(vec![1], 1), (vec![1, 2], 0)] {
+        let mut harness = Harness::new(&[("broker.session.timeout.ms", "60000")]);
+        register(&mut harness);
+        let mut request = create_topic_request("t", -1, &[]);
+        request.topics[0].replication_factor = -1;
+        request.topics[0].assignments = vec![CreatableReplicaAssignment {
+            partition_index: 0,
+            broker_ids: vec![2],
+        }];
+        harness.call(7, &request);
+        assign_to(&mut harness, replicas);
         let mut builder = BatchBuilder::new(Compression::None);
-        builder
-            .producer(7, 0, 0)
-            .transactional()
-            .append(1_700_000_000_000, None, Some(b"row"));
-        let mut transactional = builder.finish();
-        transactional.assign(0, 0);
+        builder.append(1_700_000_000_000, None, Some(b"row"));
+        let mut batch = builder.finish();
+        batch.assign(0, 0);
         let data = PartitionData {
-            records: Some(Records::from(transactional.to_bytes())),
+            records: Some(Records::from(batch.to_bytes())),
             ..Default::default()
         };
         assert_eq!(respond(&mut harness, data), Some(1));
@@ -451,13 +448,17 @@ fn a_follower_syncs_a_transaction_only_if_it_is_being_added_to_a_single_replica(
 
 /// Makes brokers 1 and 2 the replicas of `t-0`.
 fn assign(harness: &mut Harness) {
+    assign_to(harness, vec![1, 2]);
+}
+
+fn assign_to(harness: &mut Harness, replicas: Vec<i32>) {
     let request = AlterPartitionReassignmentsRequest {
         timeout_ms: 1_000,
         topics: vec![ReassignableTopic {
             name: "t".into(),
             partitions: vec![ReassignablePartition {
                 partition_index: 0,
-                replicas: Some(vec![1, 2]),
+                replicas: Some(replicas),
             }],
         }],
         ..Default::default()

@@ -291,7 +291,7 @@ fn a_topic_can_be_made_anew_while_the_old_log_is_still_going() {
 
 #[test]
 fn records_are_synced_when_flush_ms_is_over() {
-    let mut harness = Harness::new(&[]);
+    let mut harness = Harness::as_if_replicated(&[]);
     harness.create_topic("t", 1, &[("flush.ms", "500")]);
     append(&mut harness, &["a"]);
     let key = *harness

@@ -18,10 +18,14 @@ use crate::Event;
 use crate::control_plane::metrics::MetricsSnapshot;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 
+/// Has this test's node commit records without a sync, as a leader with in-sync followers does. Its power cut stands for one of all replicas.
+pub(super) fn commit_as_if_replicated() {
+    PlantedBug::plant(Some(PlantedBug::UnsyncedCommit));
+}
+
 impl Harness {
-    /// A node that commits records without a sync, as a leader with in-sync followers does. Its power cut stands for one of all replicas.
     pub(super) fn as_if_replicated(settings: &[(&str, &str)]) -> Harness {
-        PlantedBug::plant(Some(PlantedBug::UnsyncedCommit));
+        commit_as_if_replicated();
         Harness::new(settings)
     }
 

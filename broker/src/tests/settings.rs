@@ -178,7 +178,8 @@ fn a_running_broker_takes_a_value_or_refuses_it_and_starts_again_with_what_it_to
         };
         for value in values_around(setting) {
             let names_no_dir = setting.name == "cordoned.log.dirs" && !value.trim().is_empty();
-            let is_refused = names_no_dir || matches!(setting.support, Support::Refused(_));
+            let is_default = setting.normalize(&value).ok().as_deref() == setting.default;
+            let is_refused = names_no_dir || (matches!(setting.support, Support::Refused(_)) && !is_default);
             let may_be_set = setting.check(&value).is_ok() && !is_refused;
             let code = alter(&mut node, BROKER, resource, setting.name, Some(&value));
             assert_eq!(

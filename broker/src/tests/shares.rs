@@ -27,6 +27,7 @@ use klamm_protocol::messages::{find_coordinator, incremental_alter_configs::*};
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records, Str};
 
+use super::power::commit_as_if_replicated;
 use super::{Harness, batch, expect_response};
 use crate::job::Job;
 use crate::metadata::internal_topics::SHARE_STATE;
@@ -247,6 +248,7 @@ const RELEASE: i8 = 2;
 
 #[test]
 fn an_acknowledgement_is_stored_only_after_its_records_are_synced() {
+    commit_as_if_replicated();
     let mut harness = harness();
     join(&mut harness, "a");
     produce(&mut harness, &["x", "y"]);
@@ -277,6 +279,7 @@ fn reset_request(start_offset: i64) -> alter_offsets::AlterShareGroupOffsetsRequ
 
 #[test]
 fn a_reset_is_stored_only_after_the_records_before_it_are_synced() {
+    commit_as_if_replicated();
     let mut harness = harness();
     // The first reset creates the share coordinator's topic.
     harness.send(0, &reset_request(0));

@@ -67,7 +67,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     ),
     boolean("klamm.cluster.safe.defaults", "true").managed().cluster_wide().refused(
         "the defaults always follow the number of brokers. For Kafka's, set default.replication.factor=1 and min.insync.replicas=1",
-    ),
+    ).doc("Whether the defaults of replication follow the number of brokers."),
     list("klamm.retired.directories", "").managed().cluster_wide().doc(
         "Ids of the log directories of voters that `klamm cluster recover` has given up. A node with one of them is refused. \
          Only the value that is set for all brokers while they run counts.",
