@@ -50,6 +50,16 @@ impl NewPassword {
     }
 }
 
+/// Like [`Error::check`], and names the rights that requests about users take, which the brokers leave out.
+fn check_users(what: impl FnOnce() -> String, code: ErrorCode, message: Option<&Str>) -> Result<(), Error> {
+    let denial = (code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED).then(|| {
+        Str::from_static(
+            "The principal lacks a right on the cluster: DESCRIBE to list users, or ALTER to change them",
+        )
+    });
+    Error::check(what, code, denial.as_ref().or(message))
+}
+
 impl Admin {
     /// All SCRAM users, with their mechanisms.
     ///
@@ -62,7 +72,7 @@ impl Admin {
         };
         let response = self.cluster.call_any(&request).await?;
         let what = || "listing users".to_owned();
-        Error::check(what, response.error_code, response.error_message.as_ref())?;
+        check_users(what, response.error_code, response.error_message.as_ref())?;
         Ok(response.results)
     }
 
@@ -76,7 +86,7 @@ impl Admin {
         };
         let response = self.cluster.call_any(&request).await?;
         let what = || format!("user {user}");
-        Error::check(what, response.error_code, response.error_message.as_ref())?;
+        check_users(what, response.error_code, response.error_message.as_ref())?;
         let mut hashes = Vec::new();
         for result in &response.results {
             if result.error_code != ErrorCode::RESOURCE_NOT_FOUND {
@@ -163,7 +173,7 @@ impl Admin {
             None => Ok(()),
             Some(result) => {
                 let what = || format!("user {}", result.user);
-                Error::check(what, result.error_code, result.error_message.as_ref())
+                check_users(what, result.error_code, result.error_message.as_ref())
             }
         }
     }

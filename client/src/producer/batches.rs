@@ -373,14 +373,14 @@ impl<W> RecordAccumulator<W> {
         Some((sending.waiting, Err(error)))
     }
 
-    /// Fails batches that have waited too long for a producer id.
+    /// Fails batches that have waited too long for a producer id. If the user may not have one, no batch waits.
     pub(crate) fn expire(&mut self, error: &Error, now: Duration) -> Vec<CompletedBatch<W>> {
+        let is_denied = error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
         let mut completed = Vec::new();
         for queue in self.queues.values_mut() {
-            while let Some(batch) = queue
-                .forming
-                .pop_front_if(|batch| now.saturating_sub(batch.since) >= self.limits.delivery_timeout)
-            {
+            while let Some(batch) = queue.forming.pop_front_if(|batch| {
+                is_denied || now.saturating_sub(batch.since) >= self.limits.delivery_timeout
+            }) {
                 completed.push((batch.waiting, Err(error.clone())));
             }
         }

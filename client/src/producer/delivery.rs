@@ -259,10 +259,13 @@ async fn identity(cluster: &Cluster) -> Result<ProducerIdAndEpoch, Error> {
         ..Default::default()
     };
     let response = cluster.call_any(&request).await?;
+    // The code names the cluster, but since Kafka 2.8 the right to write to any topic is enough.
+    let denial = (response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+        .then(|| Str::from_static("The principal lacks the right WRITE on the topic"));
     Error::check(
         || "asking for a producer id".to_owned(),
         response.error_code,
-        None,
+        denial.as_ref(),
     )?;
     Ok(ProducerIdAndEpoch {
         id: response.producer_id,

@@ -108,6 +108,8 @@ export default {
   "A record batch is larger than `max.message.bytes` allows": "un lot de messages dépasse `max.message.bytes`",
   "The principal may not do this with the topic": "vous n’avez pas ce droit sur le topic",
   "The principal may not do this with the group": "vous n’avez pas ce droit sur le groupe",
+  "The principal lacks the right WRITE on the topic": "il vous manque le droit WRITE sur le topic",
+  "The principal lacks a right on the cluster: DESCRIBE to list users, or ALTER to change them": "il vous manque un droit sur le cluster : DESCRIBE pour lister les utilisateurs, ou ALTER pour les modifier",
   "The principal may not do this with the cluster": "vous n’avez pas ce droit sur le cluster",
   "The group still has members": "le groupe a encore des membres",
   "Topic '{0}' already exists": "le topic « {0} » existe déjà",
