@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::fields::LAST_APPLIED;
 use crate::handover;
-use crate::object::{Kind, Object, ObjectId};
+use crate::object::{Kind, Object, ObjectId, to_text};
 use crate::plan::ObservedState;
 
 /// The name of the file.
@@ -19,6 +19,9 @@ pub(crate) const FILE: &str = "accepted.json";
 
 /// The annotation of a `Kafka` that confirms edits which admit more clients.
 const UNPROTECT: &str = "klamm/remove-protection";
+
+/// The setting with which brokers without an authorizer serve data that one has protected.
+const IGNORE_ACLS: &str = "klamm.acls.ignore";
 
 #[derive(Deserialize, Serialize, PartialEq)]
 struct ClusterSpecs {
@@ -63,10 +66,25 @@ pub(crate) fn is_current(observed: &ObservedState, kafka: &Object) -> bool {
 ///
 /// # Errors
 /// The field that is gone, unless the annotation [`UNPROTECT`] or the manifest of `kubectl apply` confirms that.
+/// `authorization` also stays until the brokers are set to serve their data without it.
 pub(crate) fn check_protection(observed: &ObservedState, kafka: &Object) -> Result<(), String> {
-    let Some(accepted) = recorded(observed, kafka).filter(|_| !kafka.is_marked(UNPROTECT)) else {
+    let Some(accepted) = recorded(observed, kafka) else {
         return Ok(());
     };
+    let brokers = &kafka.json["spec"]["kafka"];
+    let ignores_acls = to_text(&brokers["config"][IGNORE_ACLS]).eq_ignore_ascii_case("true");
+    if !accepted.kafka["kafka"]["authorization"].is_null()
+        && brokers["authorization"].is_null()
+        && !ignores_acls
+    {
+        return Err(format!(
+            "the edit removes authorization, without which the brokers refuse to serve their data: check its spelling, \
+             or open the data to every client with {IGNORE_ACLS}: true in kafka.config"
+        ));
+    }
+    if kafka.is_marked(UNPROTECT) {
+        return Ok(());
+    }
     let applied = kafka
         .annotation(LAST_APPLIED)
         .and_then(|manifest| serde_json::from_str::<Value>(manifest).ok());

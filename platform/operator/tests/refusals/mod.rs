@@ -285,6 +285,26 @@ fn an_edit_removes_a_login_only_if_that_is_confirmed() {
 }
 
 #[test]
+fn authorization_goes_only_if_the_brokers_would_start_without_it() {
+    let mut fake = running(0, &json!({ "kafka": { "authorization": { "type": "simple" } } }));
+    let before = fake.clone();
+    let metadata = json!({ "name": "mine", "annotations": { "klamm/remove-protection": "true" } });
+    fake.apply(Kind::Kafka, json!({ "metadata": metadata }));
+    change(&mut fake, &json!({ "kafka": { "authorization": null } }));
+    assert!(status_message(&fake, Kind::Kafka, "mine").contains("klamm.acls.ignore: true"));
+    assert_eq!(made(&fake), made(&before));
+    change(
+        &mut fake,
+        &json!({ "kafka": { "config": { "klamm.acls.ignore": true } } }),
+    );
+    assert_eq!(status_message(&fake, Kind::Kafka, "mine"), "");
+    let settings =
+        &get(&fake, Kind::ConfigMap, "mine-kafka-settings").json["data"]["mine-kafka-0.properties"];
+    let settings = settings.as_str().unwrap();
+    assert!(settings.contains("klamm.acls.ignore=true") && !settings.contains("authorizer.class.name"));
+}
+
+#[test]
 fn a_misspelt_field_neither_makes_nor_changes_a_topic_or_a_connector() {
     let mut fake = running(0, &json!({}));
     let retention = json!({ "retention.ms": -1 });
