@@ -168,6 +168,12 @@ impl Error {
         )
     }
 
+    /// Whether a broker has refused the login of a connection, or does not offer its mechanism.
+    pub fn is_denied_connection(&self) -> bool {
+        matches!(self, Error::Unreachable { reason: ConnectionError::Connect(error), .. }
+            if error.kind() == std::io::ErrorKind::PermissionDenied)
+    }
+
     /// Whether a retry may succeed.
     pub fn retriable(&self) -> bool {
         match self {

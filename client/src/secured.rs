@@ -11,7 +11,7 @@ use klamm_protocol::frame::{decode_response_header, encode_request};
 use klamm_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use klamm_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use klamm_protocol::{Decoder, ErrorCode, Message, Str};
-use klamm_security::sasl::{Mechanism, ScramClient, oauthbearer, plain};
+use klamm_security::sasl::{Mechanism, ScramClient, ScramHash, oauthbearer, plain};
 use klamm_security::tls::{KeyAndChain, KeyStores};
 use klamm_security::{JaasEntry, Secret};
 use klamm_support::key_watcher::{KeyWatcher, StoreFiles};
@@ -44,7 +44,7 @@ impl fmt::Debug for SecureDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let login = self.login.as_ref().map(|login| match login {
             SaslLogin::Password(login) => login.mechanism,
-            SaslLogin::Token(_) | SaslLogin::MskIam(_) => Mechanism::OAuthBearer,
+            SaslLogin::Token(_) | SaslLogin::FixedToken(_) | SaslLogin::MskIam(_) => Mechanism::OAuthBearer,
         });
         write!(f, "Secured(tls: {}, login: {login:?})", self.has_tls)
     }
@@ -104,6 +104,8 @@ impl StoreFiles for DialerStores {
 enum SaslLogin {
     Password(PasswordLogin),
     Token(OAuthLogin),
+    /// A token that another program has got, and that cannot be renewed.
+    FixedToken(Secret),
     MskIam(Arc<dyn MskSigner>),
 }
 
@@ -156,6 +158,48 @@ impl SecureDialer {
             login.password = password;
         }
         self
+    }
+
+    /// Dialers with the same TLS that log in as another user: one for each mechanism that the user may have, beginning with
+    /// this dialer's own. PLAIN sends the password itself, so it is among them only with TLS, or as the own mechanism.
+    pub fn for_password(&self, name: &str, password: &Secret) -> Vec<SecureDialer> {
+        let own = match &self.login {
+            Some(SaslLogin::Password(login)) => Some(login.mechanism),
+            _ => None,
+        };
+        let scram = [ScramHash::Sha512, ScramHash::Sha256].map(Mechanism::Scram);
+        let others = scram.into_iter().chain(self.has_tls.then_some(Mechanism::Plain));
+        let others = others.filter(|mechanism| Some(*mechanism) != own);
+        let dialer = |mechanism| SecureDialer {
+            login: Some(SaslLogin::Password(PasswordLogin {
+                mechanism,
+                name: name.to_owned(),
+                password: password.clone(),
+                by_token: false,
+            })),
+            ..self.clone()
+        };
+        own.into_iter().chain(others).map(dialer).collect()
+    }
+
+    /// A dialer with the same TLS that logs in with another user's OAuth token.
+    #[must_use]
+    pub fn for_token(&self, token: Secret) -> SecureDialer {
+        SecureDialer {
+            login: Some(SaslLogin::FixedToken(token)),
+            ..self.clone()
+        }
+    }
+
+    /// Whether it logs in by SASL.
+    pub fn has_sasl(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// Whether the brokers know its connections as those of a user: by SASL, or by a client certificate.
+    pub async fn authenticates(&self) -> bool {
+        let tls = self.keys.current().await.tls;
+        self.has_sasl() || tls.is_some_and(|tls| tls.client_auth_cert_resolver.has_certs())
     }
 
     fn new(
@@ -229,6 +273,10 @@ impl SecureDialer {
             None => 0,
             Some(SaslLogin::Password(login)) => login.log_in(&mut *stream).await?,
             Some(SaslLogin::Token(login)) => return self.log_in_with_token(stream, address, login).await,
+            Some(SaslLogin::FixedToken(token)) => {
+                choose_mechanism(&mut *stream, Mechanism::OAuthBearer).await?;
+                send_token(&mut *stream, token.reveal(), &[]).await?
+            }
             Some(SaslLogin::MskIam(signer)) => log_in_to_msk(&mut *stream, address, &**signer).await?,
         };
         Ok(LoginStream::new(stream, lifetime_ms))
@@ -530,6 +578,30 @@ mod tests {
         ] {
             let error = settings(pairs).unwrap_err();
             assert!(error.contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn another_users_password_is_not_sent_in_plain_text_unless_the_own_one_is() {
+        for (protocol, own, expected) in [
+            ("SASL_PLAINTEXT", "SCRAM-SHA-256", "SCRAM-SHA-256 SCRAM-SHA-512"),
+            ("SASL_PLAINTEXT", "PLAIN", "PLAIN SCRAM-SHA-512 SCRAM-SHA-256"),
+        ] {
+            let login = [
+                ("sasl.mechanism", own),
+                ("sasl.username", "a"),
+                ("sasl.password", "b"),
+            ];
+            let dialer = settings(&[("security.protocol", protocol), login[0], login[1], login[2]]).unwrap();
+            let mechanism = |dialer: SecureDialer| match dialer.login {
+                Some(SaslLogin::Password(login)) if login.name == "ann" => login.mechanism.name(),
+                _ => "another login",
+            };
+            let dialers = dialer.for_password("ann", &Secret::new("c"));
+            assert_eq!(
+                Vec::from_iter(dialers.into_iter().map(mechanism)).join(" "),
+                expected
+            );
         }
     }
 

@@ -19,6 +19,7 @@ mod schemas;
     allow(dead_code, reason = "no part can run alone")
 )]
 mod standalone;
+mod standalone_admission;
 #[cfg(feature = "proxy")]
 pub(crate) mod standalone_proxy;
 mod standby;
@@ -34,7 +35,8 @@ use klamm_broker::config::BrokerConfig;
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
 use klamm_http::{
-    Admission, BrokerAuth, Limits, OpenAddresses, PlatformService, SessionAuth, Settings, parse_listeners,
+    ActingUser, Admission, BrokerAuth, Limits, OpenAddresses, PlatformService, SessionAuth, Settings,
+    parse_listeners,
 };
 use klamm_protocol::Str;
 use klamm_protocol::standby::CLIENT_ID;
@@ -63,6 +65,8 @@ pub(crate) struct PartDefinition {
     client_id: &'static str,
     /// The setting with its listeners.
     listeners: &'static str,
+    /// As whom it works when it runs alone.
+    acting: ActingUser,
     /// Creates it for a cluster. Only SQL uses the directory, for its state.
     part: fn(BrokerUsers, Options, PathBuf) -> PlatformService,
 }
@@ -72,6 +76,7 @@ pub(crate) struct PartDefinition {
 pub(crate) const REGISTRY: PartDefinition = PartDefinition {
     client_id: "klamm-registry",
     listeners: "klamm.registry.listeners",
+    acting: ActingUser::Caller,
     part: |_, options, _| klamm_registry::part(options),
 };
 
@@ -80,6 +85,7 @@ pub(crate) const REGISTRY: PartDefinition = PartDefinition {
 pub(crate) const SQL: PartDefinition = PartDefinition {
     client_id: "klamm-sql",
     listeners: "klamm.sql.listeners",
+    acting: ActingUser::Process,
     part: klamm_sql::part,
 };
 
@@ -88,6 +94,7 @@ pub(crate) const SQL: PartDefinition = PartDefinition {
 pub(crate) const CONNECT: PartDefinition = PartDefinition {
     client_id: "klamm-connect",
     listeners: "klamm.connect.listeners",
+    acting: ActingUser::Process,
     part: |brokers, options, _| klamm_connect::part(brokers, options),
 };
 

@@ -7,12 +7,16 @@ use std::sync::Arc;
 use klamm_broker::config::table::broker_setting;
 use klamm_cli::{ClusterArgs, Failure, StopSignals};
 use klamm_client::{Options, SecureDialer};
-use klamm_http::{Admission, HttpServer, Settings, Tls, Users, parse_listeners};
+use klamm_http::{ActingUser, Admission, HttpServer, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
+use klamm_support::Tcp;
 
-use super::{PartDefinition, port_users};
+use super::{PartDefinition, port_users, standalone_admission};
 use crate::admin;
 use crate::process::logging::{LogFormat, start_logging};
+
+/// The health checks of Connect and SQL. A container's probe has no Kafka user.
+const HEALTH_PATHS: &[&str] = &["/health", "/healthcheck"];
 
 /// Arguments of a part that runs alone.
 #[derive(Debug, clap::Args)]
@@ -33,6 +37,11 @@ pub(crate) struct StandaloneArgs {
     #[arg(long, value_name = "FILE", requires = "keystore")]
     truststore: Option<PathBuf>,
 
+    /// Give this process's own rights at the brokers to every client that its port admits. Otherwise, if the process has
+    /// a login, each client has to log in as a Kafka user.
+    #[arg(long, env = "KLAMM_SHARE_LOGIN")]
+    share_login: bool,
+
     /// Users for basic authentication, comma-separated: NAME:PASSWORD.
     #[arg(long, value_name = "USERS", env = "KLAMM_HTTP_USERS", hide_env_values = true)]
     users: Option<String>,
@@ -42,8 +51,7 @@ pub(crate) struct StandaloneArgs {
         long,
         value_name = "USERS",
         env = "KLAMM_METRICS_USERS",
-        hide_env_values = true,
-        requires = "users"
+        hide_env_values = true
     )]
     metrics_users: Option<String>,
 
@@ -128,6 +136,7 @@ pub(crate) async fn run(definition: &PartDefinition, arguments: StandaloneArgs) 
         client_id: definition.client_id,
         setting: definition.listeners,
         default_listeners: broker_setting(definition.listeners).and_then(|setting| setting.default),
+        acting: definition.acting,
         origins: Vec::new(),
         part: Box::new(move |options, _, state_dir| part(None, options, state_dir)),
     };
@@ -144,6 +153,8 @@ pub(super) struct StandalonePart {
     pub setting: &'static str,
     /// Its listeners if no flag names others.
     pub default_listeners: Option<&'static str>,
+    /// As whom it does the work of a request.
+    pub acting: ActingUser,
     /// The web pages that may use it.
     pub origins: Vec<String>,
     pub part: PartFactory,
@@ -197,27 +208,49 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
     let mut signals = StopSignals::listen()?;
     let bootstrap = own_text("bootstrap.servers").filter(|_| !is_set("--bootstrap", "KLAMM_BOOTSTRAP"));
     let login = own_text("security.protocol").filter(|_| !is_set("--command-config", "KLAMM_COMMAND_CONFIG"));
+    let dialer = match login {
+        Some(_) => {
+            Some(SecureDialer::from_settings(&own).map_err(|error| Failure::Message(error.to_string()))?)
+        }
+        None => arguments.connection.secure_dialer()?,
+    };
     let options = Options {
         bootstrap: bootstrap.unwrap_or(arguments.connection.bootstrap()).to_owned(),
-        dial: match login {
-            Some(_) => Arc::new(
-                SecureDialer::from_settings(&own).map_err(|error| Failure::Message(error.to_string()))?,
-            ),
-            None => arguments.connection.dial()?,
+        dial: match dialer.clone() {
+            Some(dialer) => Arc::new(dialer),
+            None => Arc::new(Tcp),
         },
         client_id: Str::from_static(standalone.client_id),
         ..Default::default()
     };
+    let mut admission = if arguments.share_login {
+        Admission::default()
+    } else {
+        standalone_admission::of_brokers(&options, dialer, standalone.acting).await
+    };
+    admission.origins = standalone.origins;
+    let has_kafka_users = admission.remote.is_some();
+    if has_kafka_users && arguments.users.is_some() {
+        return Err(Failure::Message(
+            "--users: these users would get all rights of this process's login at the brokers. Remove the option, so \
+             that clients log in as Kafka users, or add --share-login"
+                .to_owned(),
+        ));
+    }
+    if !has_kafka_users && arguments.users.is_none() && arguments.metrics_users.is_some() {
+        return Err(Failure::Message(
+            "--metrics-users needs --users, since every client then has to log in".to_owned(),
+        ));
+    }
     let mut part = (standalone.part)(options, &settings, arguments.state_dir);
+    if has_kafka_users && standalone.acting == ActingUser::Process {
+        part.probes = HEALTH_PATHS;
+    }
     part.limits = crate::process::memory_limit::fitted(part.limits);
     #[cfg(feature = "sql")]
     let part = klamm_http::PlatformService {
         router: connect.unwrap_or_default().attached_to(part.router),
         ..part
-    };
-    let admission = Admission {
-        origins: standalone.origins,
-        ..Admission::default()
     };
     let http_server = HttpServer::open_with(admission, settings, admin::with_metrics(part)).await;
     let http_server = http_server.map_err(|error| Failure::Message(error.to_string()))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use klamm_broker::config::table::broker_setting;
 use klamm_cli::Failure;
 use klamm_client::Options;
-use klamm_http::{Settings, parse_listeners};
+use klamm_http::{ActingUser, Settings, parse_listeners};
 use klamm_proxy::{Access, Config, Dialect, Peers, ProtobufJson};
 use klamm_registry::Schemas;
 
@@ -61,7 +61,7 @@ fn consumer_default(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Serves a proxy until a signal stops it. All callers reach the cluster with the login of the command.
+/// Serves a proxy until a signal stops it.
 ///
 /// # Errors
 /// Why it cannot start.
@@ -102,6 +102,7 @@ pub(crate) async fn run(arguments: ProxyArgs) -> Result<(), Failure> {
         client_id: CLIENT_ID,
         setting: LISTENERS,
         default_listeners,
+        acting: ActingUser::Caller,
         origins: arguments.cors_origins,
         part: Box::new(part),
     };

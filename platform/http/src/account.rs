@@ -21,6 +21,7 @@ use klamm_security::{Identity, Secret};
 use klamm_support::sync::lock;
 use serde_json::{Value, json};
 
+use crate::RemoteUser;
 use crate::revocable::RevocableDialer;
 
 /// Denials that are logged in one second; further ones are only counted.
@@ -168,6 +169,8 @@ pub struct Account {
     /// Whether the session of a request still lasts.
     session: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     brokers: Arc<dyn BrokerAuth>,
+    /// The same as `brokers`, if those run in other processes.
+    remote: Option<Arc<RemoteUser>>,
 }
 
 impl fmt::Debug for Account {
@@ -186,7 +189,21 @@ impl Account {
             token: None,
             session: None,
             brokers: Arc::clone(brokers),
+            remote: None,
         }
+    }
+
+    pub(crate) fn of_remote(user: Arc<RemoteUser>, identity: Identity, from: IpAddr) -> Account {
+        let brokers: Arc<dyn BrokerAuth> = user.clone();
+        Account {
+            remote: Some(user),
+            ..Account::new(&brokers, identity, from)
+        }
+    }
+
+    /// The user, if the ACLs are in other processes. Its rights then have to be [fetched](RemoteUser::fetch_rights).
+    pub fn remote(&self) -> Option<&RemoteUser> {
+        self.remote.as_deref()
     }
 
     pub(crate) fn anonymous(brokers: &Arc<dyn BrokerAuth>, from: IpAddr) -> Account {

@@ -7,16 +7,20 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use crate::{BrokerAuth, SessionAuth};
+use crate::{BrokerAuth, RemoteLogins, SessionAuth};
 
-/// The users and origins that a port knows besides those of its [`Settings`](crate::Settings). The default is for a
-/// service that runs without a broker.
+/// The users and origins that a port knows besides those of its [`Settings`](crate::Settings). The default admits
+/// every client.
 #[derive(Clone, Default)]
 pub struct Admission {
     /// The users and ACLs of the broker in this process. Their requests have an [`Account`](crate::Account).
     pub brokers: Option<Arc<dyn BrokerAuth>>,
+    /// In place of those, the users of brokers in other processes. Every client then has to log in.
+    pub remote: Option<Arc<RemoteLogins>>,
     /// Where a client needs no login.
     pub open: OpenAddresses,
+    /// How to admit clients elsewhere, if the settings of a broker do not apply.
+    pub remedy: Option<&'static str>,
     /// Whether the service also gets the requests of a [`Stranger`], and decides about them itself.
     pub serves_strangers: bool,
     /// The origins of the web pages that may send requests (CORS), as in `https://shop.example`; `*` allows all.

@@ -1,7 +1,7 @@
 //! The HTTP server of all platform services: the schema registry, Connect, SQL, metrics.
 //!
 //! A [`PlatformService`] provides an [`axum::Router`], and the user provides the [`Settings`]. An [`HttpServer`] serves it over
-//! HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients (`admission`, `users`, `account`),
+//! HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients (`admission`, `users`, `account`, `remote`),
 //! bounds the resources of each client (`limits`), and gives the router's own errors the service's format. An idle
 //! server has no timer and runs nothing.
 //!
@@ -19,6 +19,7 @@ mod gzip;
 mod limits;
 mod listener;
 mod metrics;
+mod remote;
 mod revocable;
 mod server;
 mod service;
@@ -50,6 +51,7 @@ pub use klamm_security::{acl, redact};
 pub use limits::Limits;
 pub use listener::{Listener, parse_listeners};
 pub use metrics::response_counts;
+pub use remote::{ActingUser, RemoteLogins, RemoteUser};
 pub use server::{HttpServer, OpenError};
 pub use service::Peer;
 pub use sessions::{SessionAuth, SessionFuture};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::{fmt, io};
 
-use klamm_support::{Dial, DialFuture, Stream};
+use klamm_support::{Dial, DialFuture, LoginStream, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns the reason as an error if a login has ended.
@@ -32,10 +32,19 @@ fn require(check: &LoginCheck) -> io::Result<()> {
 
 impl Dial for RevocableDialer {
     fn dial<'a>(&'a self, address: &'a str) -> DialFuture<'a> {
+        Box::pin(async move { Ok(self.dial_login(address).await?.stream) })
+    }
+
+    fn dial_login<'a>(
+        &'a self,
+        address: &'a str,
+    ) -> Pin<Box<dyn Future<Output = io::Result<LoginStream>> + Send + 'a>> {
         Box::pin(async move {
             require(&self.check)?;
-            let (stream, check) = (self.below.dial(address).await?, Arc::clone(&self.check));
-            Ok(Box::new(RevocableStream { stream, check }) as Box<dyn Stream>)
+            let LoginStream { stream, lifetime } = self.below.dial_login(address).await?;
+            let check = Arc::clone(&self.check);
+            let stream = Box::new(RevocableStream { stream, check });
+            Ok(LoginStream { stream, lifetime })
         })
     }
 }

@@ -28,8 +28,8 @@ use crate::request::SharedBody;
 use crate::sessions::is_from_script;
 use crate::users::{MonitoringOnly, UserRole, is_monitoring};
 use crate::{
-    Account, Admission, Credential, FairBudget, FairPermit, Limits, Stranger, User, Users, cors, gzip,
-    metrics, origin,
+    Account, ActingUser, Admission, Credential, FairBudget, FairPermit, Limits, Stranger, User, Users, cors,
+    gzip, metrics, origin,
 };
 
 /// How much of an error response is read to convert its format, in bytes.
@@ -199,7 +199,8 @@ pub(crate) async fn handle_request(
     let is_checked = refusal
         .as_ref()
         .is_none_or(|refusal| refusal.status() == StatusCode::UNAUTHORIZED);
-    let has_users = shared.users.is_some() || shared.admission.brokers.is_some();
+    let has_users =
+        shared.users.is_some() || shared.admission.brokers.is_some() || shared.admission.remote.is_some();
     let checks_logins = principal(&head).is_some() || (has_users && is_checked && !is_probe);
     let certificate = certificate.as_deref().filter(|_| refusal.is_none());
     let caller = HttpCaller::of(&head, peer.address.ip(), certificate, shared.name, checks_logins);
@@ -323,6 +324,19 @@ impl ServerState {
             head.extensions.insert(user);
             return None;
         }
+        if let Some(remote) = &self.admission.remote {
+            let credential = header.and_then(Credential::from_header);
+            let account = match Box::pin(remote.admit(credential, from)).await {
+                Ok(account) => account,
+                Err(refusal) => return Some(self.refuse_login(refusal.status(), &refusal.to_string())),
+            };
+            if remote.acting == ActingUser::Caller {
+                head.extensions.insert(account);
+            } else {
+                head.extensions.insert(User(account.identity().name().into()));
+            }
+            return None;
+        }
         let credential = match header {
             Some(header) => Credential::from_header(header),
             None => certificate
@@ -358,15 +372,16 @@ impl ServerState {
         let is_refused = (has_failed || !is_admitted) && !self.admission.serves_strangers;
         if self.users.is_some() || (is_refused && brokers.is_some()) {
             let sentence = format!("a user name and its password are needed: {HOW_TO_LOG_IN}");
-            let mut response = (self.refuse)(StatusCode::UNAUTHORIZED, &sentence);
-            let how = HeaderValue::from_static("Basic realm=\"klamm\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, how);
-            return Some(response);
+            return Some(self.refuse_login(StatusCode::UNAUTHORIZED, &sentence));
         }
         if is_refused {
-            let sentence = "no Kafka listener admits clients at this address, so this port asks for a login: set \
-                            klamm.http.users=NAME:PASSWORD, or open a listener, as in listeners=PLAINTEXT://:9092";
-            return Some((self.refuse)(StatusCode::FORBIDDEN, sentence));
+            let remedy = self.admission.remedy.unwrap_or(
+                "set klamm.http.users=NAME:PASSWORD, or open a listener, as in listeners=PLAINTEXT://:9092",
+            );
+            let sentence = format!(
+                "no Kafka listener admits clients at this address, so this port asks for a login: {remedy}"
+            );
+            return Some((self.refuse)(StatusCode::FORBIDDEN, &sentence));
         }
         if (self.names.as_ref()).is_some_and(|names| !origin::is_named_here(&head.uri, &head.headers, names))
         {
@@ -380,6 +395,16 @@ impl ServerState {
             head.extensions.insert(Account::anonymous(brokers, from));
         }
         None
+    }
+
+    /// A refusal. With the status 401, it asks for basic authentication.
+    fn refuse_login(&self, status: StatusCode, sentence: &str) -> Response<Body> {
+        let mut response = (self.refuse)(status, sentence);
+        if status == StatusCode::UNAUTHORIZED {
+            let how = HeaderValue::from_static("Basic realm=\"klamm\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, how);
+        }
+        response
     }
 
     /// Like [`ServerState::admit`], and also admits the service's sessions, and the requests that begin one.

@@ -186,6 +186,7 @@ impl BridgePods<'_> {
             name: self.name.clone(),
             image: Some(self.image.to_owned()),
             command: Some(self.command()),
+            env: Some(vec![client_settings::shared_login()]),
             ports: Some(vec![pods::port("rest-api", self.port)]),
             readiness_probe: Some(pods::probe(
                 "rest-api",

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::EnvVar;
 use klamm_security::sasl::Mechanism;
 use klamm_security::{JaasEntry, Secret};
 use serde_json::Value;
@@ -41,6 +42,17 @@ const SECRET_OPTIONS: [(&str, &str); 5] = [
     ("clientAssertion", "oauth.client.assertion"),
     ("passwordSecret", "oauth.password.grant.password"),
 ];
+
+/// The variable for `--share-login`. Strimzi's workers and bridges act with their one login for every client, so a user
+/// who declares such an object has chosen that. An image of an earlier release ignores the variable, and would refuse the
+/// option.
+pub(crate) fn shared_login() -> EnvVar {
+    EnvVar {
+        name: "KLAMM_SHARE_LOGIN".to_owned(),
+        value: Some("true".to_owned()),
+        value_from: None,
+    }
+}
 
 /// The Secrets that an object takes certificates and its login from.
 pub(crate) fn user_secrets(object: &Object) -> Vec<ObjectId> {

@@ -242,7 +242,10 @@ impl ConnectWorkers<'_> {
         }
         let host = format!("$(POD_NAME).{}.{}.svc", self.name, self.connect.id.namespace);
         settings.insert("rest.advertised.host.name".to_owned(), host);
-        let mut variables = vec![pods::field("POD_NAME", "metadata.name")];
+        let mut variables = vec![
+            pods::field("POD_NAME", "metadata.name"),
+            client_settings::shared_login(),
+        ];
         variables.extend(settings.iter().map(|(setting, value)| variable(setting, value)));
         variables.extend(self.spec.external_configuration.env.iter().cloned());
         variables

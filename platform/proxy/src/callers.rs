@@ -242,6 +242,7 @@ impl Session {
         let allowed = self
             .account
             .iter()
+            .filter(|account| account.remote().is_none())
             .try_for_each(|account| account.require("Fetch", Operation::Read, resource));
         allowed.map_err(|reason| ProxyError::new(DENIED, reason))
     }

@@ -83,7 +83,8 @@ impl Schemas {
         self.0.reset();
     }
 
-    /// A handle to the same schemas that checks the ACLs of this Kafka user.
+    /// A handle to the same schemas that checks the ACLs of this Kafka user. For a [remote](Account::remote) one, only the
+    /// methods that the REST proxy uses fetch the rights, and the others deny.
     #[must_use]
     pub fn for_account(&self, account: Account) -> Schemas {
         Schemas(self.0.clone(), Some(Requester(account)), Arc::clone(&self.2))
@@ -167,6 +168,10 @@ impl Schemas {
     /// # Errors
     /// If the topic cannot be read.
     pub async fn subjects(&self) -> Result<Vec<Subject>, RegistryError> {
+        if let Some(requester) = &self.1 {
+            let all = |state: &State| Vec::from_iter(state.with_prefix(ANY_CONTEXT).into_iter().cloned());
+            requester.fetch_rights_of_stored(&self.0, &all).await?;
+        }
         let subjects = self.0.query(|state| {
             let subjects = state.with_prefix(ANY_CONTEXT).into_iter();
             let is_shown = |subject: &str| {
@@ -194,6 +199,9 @@ impl Schemas {
     /// # Errors
     /// If it does not exist.
     pub async fn version(&self, subject: &str, number: i32) -> Result<Arc<Version>, RegistryError> {
+        if let Some(requester) = &self.1 {
+            requester.fetch_rights(&[subject]).await?;
+        }
         self.require(Operation::Read, subject)?;
         let version = self.0.query(|state| {
             let version = state.version(subject, number, DeletedFilter::Present);
@@ -362,6 +370,10 @@ impl Schemas {
         subject: &str,
         candidate: SchemaCandidate,
     ) -> Result<Arc<Version>, RegistryError> {
+        if let Some(requester) = &self.1 {
+            requester.fetch_rights(&[subject]).await?;
+            requester.fetch_rights_of_references(&candidate).await?;
+        }
         self.require(Operation::Write, subject)?;
         self.require_references(&candidate)?;
         let what = format!("POST /subjects/{subject}/versions");

@@ -99,6 +99,13 @@ impl CodecCache {
         key: SchemaKey,
     ) -> Result<(i32, Arc<Codec>), RegistryError> {
         let missing = move || RegistryError::IdNotFound(key.to_string());
+        if let Some(requester) = requester {
+            let select = |state: &State| {
+                let id = validator::find(key, state).map(|(id, _)| id.to_string());
+                id.map_or_else(Vec::new, |id| rights::subjects(state, &id, None))
+            };
+            requester.fetch_rights_of_stored(store, &select).await?;
+        }
         let current = store.query(|state| {
             let (id, content) = validator::find(key, state).ok_or_else(missing)?;
             if let Some(requester) = requester {

@@ -43,8 +43,15 @@ pub(crate) struct Access {
 impl Access {
     /// Opens the connections.
     pub(crate) fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
+        Ok(match self.secure_dialer()? {
+            Some(secured) => Arc::new(secured),
+            None => Arc::new(Tcp),
+        })
+    }
+
+    fn secure_dialer(&self) -> Result<Option<SecureDialer>, Failure> {
         let Some(file) = &self.command_config else {
-            return Ok(Arc::new(Tcp));
+            return Ok(None);
         };
         let mut settings = client_settings(file)?;
         // A profile names the file from any folder.
@@ -59,7 +66,7 @@ impl Access {
         }
         let secured = secure_dialer(&settings);
         let secured = secured.map_err(|error| Failure::Message(format!("{}: {error}", file.display())))?;
-        Ok(Arc::new(secured))
+        Ok(Some(secured))
     }
 }
 
@@ -164,6 +171,11 @@ impl ClusterArgs {
     /// Opens the connections.
     pub fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
         self.access.dial()
+    }
+
+    /// The dialer with the TLS and the login of `--command-config`; `None` without that option.
+    pub fn secure_dialer(&self) -> Result<Option<SecureDialer>, Failure> {
+        self.access.secure_dialer()
     }
 
     /// Connects to the cluster.

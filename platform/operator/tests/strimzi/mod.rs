@@ -458,6 +458,26 @@ fn pods_have_the_component_type_that_strimzi_gives_them() {
 }
 
 #[test]
+fn workers_and_bridges_share_their_login_as_those_of_strimzi_do() {
+    let mut fake = running(0, &json!({}));
+    let mut bridge = connect(Value::Null);
+    bridge["metadata"]["annotations"] = json!({});
+    fake.apply(Kind::Connect, connect(Value::Null));
+    fake.apply(Kind::Bridge, bridge);
+    settle(&mut fake);
+    let shared = json!({ "name": "KLAMM_SHARE_LOGIN", "value": "true" });
+    for (name, shares) in [
+        ("mine-kafka", false),
+        ("mine-connect", true),
+        ("mine-bridge", true),
+    ] {
+        let pod = &get(&fake, Kind::StatefulSet, name).json["spec"]["template"]["spec"];
+        let variables = pod["containers"][0]["env"].as_array().unwrap();
+        assert_eq!(variables.contains(&shared), shares, "{name}");
+    }
+}
+
+#[test]
 fn a_bridge_gets_pods_with_its_login_and_settings_and_leaves_brokers_of_its_name_alone() {
     let mut fake = running(0, &json!({}));
     let login = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });

@@ -40,23 +40,28 @@ impl Operation {
         }
     }
 
-    /// The Kafka ACL that this operation needs: one on the subject's topic, or on the cluster for the whole registry. A
-    /// subject that is named after a record counts as a topic of that name.
+    /// The Kafka ACL that this operation needs: one on the subject's topic, or on the cluster for the whole registry.
     fn right(self, subject: Option<&str>) -> (acl::Operation, Resource<'_>) {
         let Some(subject) = subject else {
             return (acl::Operation::AlterConfigs, (ResourceType::Cluster, CLUSTER));
         };
-        let name = subject
-            .strip_prefix(subject::ANY_CONTEXT)
-            .unwrap_or(subject::split(subject).1);
-        let topic = name.strip_suffix("-value").or(name.strip_suffix("-key"));
         let operation = match self {
             Operation::Read => acl::Operation::Describe,
             Operation::Write => acl::Operation::Write,
             Operation::Delete => acl::Operation::Delete,
         };
-        (operation, (ResourceType::Topic, topic.unwrap_or(name)))
+        (operation, (ResourceType::Topic, topic_of(subject)))
     }
+}
+
+/// The topic whose ACLs apply to a subject. A subject that is named after a record counts as a topic of that name.
+fn topic_of(subject: &str) -> &str {
+    let name = subject
+        .strip_prefix(subject::ANY_CONTEXT)
+        .unwrap_or(subject::split(subject).1);
+    name.strip_suffix("-value")
+        .or(name.strip_suffix("-key"))
+        .unwrap_or(name)
 }
 
 /// The user of a request, whose permissions are checked.
@@ -64,6 +69,53 @@ impl Operation {
 pub(crate) struct Requester(pub Account);
 
 impl Requester {
+    /// Prepares the checks of these subjects, if the ACLs are in other processes. A check denies all others then.
+    pub(crate) async fn fetch_rights(&self, subjects: &[&str]) -> Result<(), RegistryError> {
+        let Some(user) = self.0.remote() else {
+            return Ok(());
+        };
+        let topics = Vec::from_iter(subjects.iter().map(|subject| topic_of(subject)));
+        let fetched = Box::pin(user.fetch_rights(&topics)).await;
+        fetched.map_err(|error| RegistryError::Store(error.to_string()))
+    }
+
+    /// Like [`Requester::fetch_rights`], for the stored subjects that `select` finds.
+    pub(crate) async fn fetch_rights_of_stored(
+        &self,
+        store: &Store,
+        select: &(dyn Fn(&state::State) -> Vec<Arc<str>> + Sync),
+    ) -> Result<(), RegistryError> {
+        if self.0.remote().is_none() {
+            return Ok(());
+        }
+        // An error makes the store read to the end of its topic, where another node may have just added the schema.
+        let find = |state: &state::State| {
+            let found = Some(select(state)).filter(|found| !found.is_empty());
+            found.ok_or(RegistryError::SchemaNotFound)
+        };
+        let found = match Box::pin(store.query(find)).await {
+            Err(RegistryError::SchemaNotFound) => return Ok(()),
+            found => found?,
+        };
+        let subjects = Vec::from_iter(found.iter().map(|subject| &**subject));
+        self.fetch_rights(&subjects).await
+    }
+
+    /// Like [`Requester::fetch_rights`], for the subjects that a schema refers to.
+    pub(crate) async fn fetch_rights_of_references(
+        &self,
+        candidate: &SchemaCandidate,
+    ) -> Result<(), RegistryError> {
+        let subjects = Vec::from_iter(
+            candidate
+                .references
+                .iter()
+                .flatten()
+                .map(|reference| &*reference.subject),
+        );
+        self.fetch_rights(&subjects).await
+    }
+
     pub(crate) fn may(&self, operation: Operation, subject: Option<&str>) -> bool {
         let (operation, resource) = operation.right(subject);
         self.0.may(operation, resource)
@@ -205,19 +257,25 @@ async fn run_as(
             AccessedResource::Open => Ok(()),
             AccessedResource::Registry => requester.require(Operation::Write, None),
             AccessedResource::Subject(operation, subject) => {
+                requester.fetch_rights(&[subject.as_str()]).await?;
                 requester.require(*operation, Some(subject))?;
                 // Any user who may write a subject can make it an alias of any other.
                 let resolved = store.query(|state| Ok(state.resolve_alias(subject))).await?;
+                requester.fetch_rights(&[&*resolved]).await?;
                 let of_alias = |_| requester.denied(*operation, &format!("Subject: {subject}"));
                 requester.require(*operation, Some(&resolved)).map_err(of_alias)?;
-                body(&content).map_or(Ok(()), |candidate| requester.require_references(&candidate))
+                let Ok(candidate) = body(&content) else {
+                    return Ok(());
+                };
+                requester.fetch_rights_of_references(&candidate).await?;
+                requester.require_references(&candidate)
             }
             AccessedResource::Schema(schema) => {
                 let parameters = Query::<Vec<(String, String)>>::try_from_uri(&head.uri);
                 let parameters = parameters.map(|Query(all)| all).unwrap_or_default();
-                let check = |state: &_| {
-                    requester.require_schema(schema, &subjects(state, schema, parameters.text("subject")))
-                };
+                let select = |state: &state::State| subjects(state, schema, parameters.text("subject"));
+                requester.fetch_rights_of_stored(&store, &select).await?;
+                let check = |state: &state::State| requester.require_schema(schema, &select(state));
                 store.query(check).await
             }
         }
@@ -237,15 +295,31 @@ async fn run_as(
     let Ok(Value::Array(mut items)) = serde_json::from_slice(&bytes) else {
         return Response::from_parts(head, Body::from(bytes));
     };
+    if let Err(error) = requester.fetch_rights(&listed_subjects(&items)).await {
+        return error.into_response();
+    }
     items.retain_mut(|item| {
         if let Some(Value::Array(aliases)) = item.get_mut("aliases") {
             aliases.retain(|alias| requester.may(Operation::Read, Some(alias.as_str().unwrap_or_default())));
         }
-        let subject = item.as_str().or_else(|| item["subject"].as_str());
-        subject.is_none_or(|subject| requester.may(Operation::Read, Some(subject)))
+        listed_subject(item).is_none_or(|subject| requester.may(Operation::Read, Some(subject)))
     });
     head.headers.remove(axum::http::header::CONTENT_LENGTH);
     Response::from_parts(head, Body::from(Value::Array(items).to_string()))
+}
+
+/// The subject of an item in a response.
+fn listed_subject(item: &Value) -> Option<&str> {
+    item.as_str().or_else(|| item["subject"].as_str())
+}
+
+/// The subjects of the items in a response, and their aliases.
+fn listed_subjects(items: &[Value]) -> Vec<&str> {
+    let aliases = items
+        .iter()
+        .filter_map(|item| item["aliases"].as_array())
+        .flatten();
+    items.iter().chain(aliases).filter_map(listed_subject).collect()
 }
 
 /// The subjects of the schema with this guid, or with this id in the context that a request for `subject` gets.
