@@ -8,6 +8,7 @@ else sees. Needs root and the programs that `tools` names.
 
 import base64
 import contextlib
+import fcntl
 import json
 import os
 import re
@@ -43,18 +44,21 @@ def tools():
     if given := os.environ.get("KLAMM_KUBERNETES"):
         return Path(given)
     home = Path.home() / ".cache" / f"klamm-kubernetes-{KUBERNETES}"
-    if all((home / "bin" / program).exists() for program in PROGRAMS):
-        return home / "bin"
-    if not shutil.which("micromamba"):
-        return None
     home.parent.mkdir(parents=True, exist_ok=True)
-    made = tempfile.mkdtemp(dir=home.parent, prefix=home.name)
-    # Under tests/suites.py, this process sees only loopback.
-    outside = ["nsenter", f"--net={network}"] if (network := os.environ.get("KLAMM_INSTALL_NETWORK")) else []
-    subprocess.run([*outside, "micromamba", "create", "-y", "-q", "-p", made, "-c", "conda-forge", *PACKAGES],
-                   check=True, stdout=subprocess.DEVNULL)
-    shutil.rmtree(home, ignore_errors=True)
-    os.rename(made, home)
+    # Suites that run side by side must not replace the programs under each other.
+    with open(f"{home}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if all((home / "bin" / program).exists() for program in PROGRAMS):
+            return home / "bin"
+        if not shutil.which("micromamba"):
+            return None
+        made = tempfile.mkdtemp(dir=home.parent, prefix=home.name)
+        # Under tests/suites.py, this process sees only loopback.
+        outside = ["nsenter", f"--net={network}"] if (network := os.environ.get("KLAMM_INSTALL_NETWORK")) else []
+        subprocess.run([*outside, "micromamba", "create", "-y", "-q", "-p", made, "-c", "conda-forge", *PACKAGES],
+                       check=True, stdout=subprocess.DEVNULL)
+        shutil.rmtree(home, ignore_errors=True)
+        os.rename(made, home)
     return home / "bin"
 
 

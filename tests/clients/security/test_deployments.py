@@ -1,40 +1,49 @@
 """Each way of deploying, with and without logins: no port gives a caller what the Kafka listeners deny it.
 
 Each test has a network of its own, in which the ports are the default ones. It tries every port that listens there, without a login,
-from loopback and from another address. A raw Fetch is the oracle for what the listeners give.
+from loopback and from another address.
 """
 
-import base64
 import functools
-import http.client
 import json
+import os
 import re
 import socket
 import ssl
-import struct
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from credentials import SECURITY, Authority
 from https import statement
+from probes import (
+    ADMIN,
+    EVERYTHING,
+    HERE,
+    PORTS,
+    SECRET,
+    ask,
+    basic,
+    furnish,
+    gains,
+    is_fetched,
+    listening_ports,
+)
 from released.network import enter_own_network
 
 import broker as brokers
 from client import eventually
 
-HERE, ELSEWHERE = "127.0.0.1", "192.0.2.1"
-SECRET = "pay-of-4711"
-ADMIN = {"Authorization": "Basic " + base64.b64encode(b"admin:pw").decode()}
+ELSEWHERE = "192.0.2.1"
 IMAGE = ["KLAMM_ADVERTISED_HOST=localhost"]
-PORTS = {"registry": 8081, "proxy": 8082, "connect": 8083, "sql": 8088, "table": 8181, "admin": 9644}
 ACLS = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
 
 
 def with_passwords(protocol, *names):
-    jaas = f'{SECURITY}.plain.PlainLoginModule required username="admin" password="pw" user_admin="pw";'
+    jaas = f'{SECURITY}.plain.PlainLoginModule required username="admin" password="pw" user_admin="pw" user_eve="pw";'
     return {
         "listener.security.protocol.map": ",".join(f"{name}:{protocol}" for name in names),
         **dict.fromkeys(("sasl.enabled.mechanisms", "sasl.mechanism.inter.broker.protocol", "sasl.mechanism.controller.protocol"), "PLAIN"),
@@ -61,7 +70,7 @@ def variables_of_compose():
 WAYS = {
     "no settings": ([], [[]], False),
     "Debian's file": ([], [[brokers.ROOT / "packaging/debian/server.properties"]], False),
-    "only the HTTP ports opened": ([], [[f"--override=klamm.{name}.listeners=http://:{port}" for name, port in PORTS.items()]], False),
+    "only the HTTP ports opened": ([], [[f"--override=klamm.{name}.listeners=http://:{port}" for name, port in PORTS.items() if name != "bridge"]], False),
     "a listener for the network": ([], [["--override=listeners=PLAINTEXT://:9092"]], True),
     "--cluster": ([], [["--cluster=localhost:9092,localhost:9192,localhost:9292", f"--node={node}"] for node in (1, 2, 3)], False),
     "the image": (IMAGE, [[]], True),
@@ -86,66 +95,6 @@ def in_own_network(test):
     return run
 
 
-def listening_ports():
-    rows = (line.split() for name in ("tcp", "tcp6") if (file := Path("/proc/thread-self/net", name)).exists() for line in file.read_text().splitlines()[1:])
-    return sorted({int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == "0A"})
-
-
-def ask(address, port, method, path, body=None, headers=(), tls=None):
-    """The status and the body; 0 if the port is closed, or speaks another protocol."""
-    kind = functools.partial(http.client.HTTPSConnection, context=tls) if tls else http.client.HTTPConnection
-    with suppress(OSError, http.client.HTTPException), closing(kind(address, port, timeout=60, source_address=(address, 0))) as connection:
-        connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json", **dict(headers)})
-        response = connection.getresponse()
-        return response.status, response.read().decode()
-    return 0, ""
-
-
-def is_fetched(address, port):
-    """Whether Fetch 4 for the topic `pay` returns the record."""
-    request = struct.pack(">hhih iiiib ih3s iiqi", 1, 4, 0, -1, -1, 0, 0, 1 << 20, 0, 1, 3, b"pay", 1, 0, 0, 1 << 20)
-    with suppress(OSError), socket.create_connection((address, port), 60, (address, 0)) as stream, stream.makefile("rb") as responses:
-        stream.sendall(struct.pack(">i", len(request)) + request)
-        return SECRET.encode() in responses.read(min(int.from_bytes(responses.read(4)), 1 << 20))
-    return False
-
-
-def read_through_proxy(send):
-    v2 = {"Content-Type": "application/vnd.kafka.v2+json", "Accept": "*/*"}
-    instance = "/consumers/readers/instances/one"
-    send("POST", "/consumers/readers", {"name": "one", "format": "json", "auto.offset.reset": "earliest", "auto.commit.enable": "false"}, v2)
-    if send("POST", f"{instance}/assignments", {"partitions": [{"topic": "pay", "partition": 0}]}, v2)[0] != 204:
-        return ""
-    response = eventually(lambda: (got := send("GET", f"{instance}/records", None, v2))[1] != "[]" and got, "the proxy has records or a refusal")
-    send("DELETE", instance, None, v2)
-    return response[1]
-
-
-def gains(address, login=(), tls=None):
-    """What a caller at this address gets, through any port."""
-    found = set()
-    for port in listening_ports():
-
-        def send(method, path, body=None, headers=(), port=port):
-            return ask(address, port, method, path, body, {**dict(headers), **dict(login)}, tls)
-
-        if port not in PORTS.values():
-            assert not send("GET", "/")[0], f"{port} is an unknown HTTP port"
-            found |= {"Kafka"} if is_fetched(address, port) else set()
-            continue
-        reads = {
-            "SQL": send("POST", "/query", statement("PRINT pay FROM BEGINNING LIMIT 1;"))[1],
-            "console": send("GET", "/api/v1/topics/pay/records?from=start")[1],
-            "registry": send("GET", "/subjects/pay-value/versions/1")[1] + send("GET", "/api/v1/schemas/pay-value")[1],
-            "proxy": read_through_proxy(send),
-        }
-        found |= {name for name, text in reads.items() if SECRET in text}
-        # A connector can copy any topic. Connect looks at the settings only after it has checked the caller.
-        found |= {"Connect"} if port == PORTS["connect"] and send("POST", "/connectors", {})[0] == 400 else set()
-        found |= {"catalog"} if '"pay"' in send("GET", "/v1/namespaces/klamm/tables")[1] else set()
-    return found
-
-
 class Deployment(ExitStack):
     """Running nodes, with a record and a schema that hold the secret."""
 
@@ -161,18 +110,15 @@ class Deployment(ExitStack):
     def klamm(self, words, given=""):
         return subprocess.run([self.nodes[0].binary, *words.split(), *self.login], input=given, text=True, capture_output=True, timeout=60, check=False)
 
-    def furnish(self, folder, has_passwords, tls=None):
+    def log_in(self, folder, has_passwords):
         (folder / "login").write_text("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=admin\nsasl.password=pw\n")
         self.login = ["--command-config", folder / "login"] * has_passwords
-        # The table of a cluster would need a bucket.
-        table = "--config klamm.table=append" * (len(self.nodes) == 1)
-        eventually(lambda: self.klamm(f"topic create pay --partitions 1 {table}").returncode == 0, "the topic is created")
-        assert self.klamm("produce pay", json.dumps({"pay": SECRET}) + "\n").returncode == 0
+
+    def furnish(self, folder, has_passwords, tls=None):
+        self.log_in(folder, has_passwords)
         send = lambda port, *request: ask(HERE, PORTS[port], *request, headers=ADMIN if has_passwords else (), tls=tls)
-        schema = {"schema": json.dumps({"type": "record", "name": "Pay", "doc": SECRET, "fields": []})}
-        eventually(lambda: send("registry", "POST", "/subjects/pay-value/versions", schema)[0] == 200, "the schema is registered")
-        if table:
-            eventually(lambda: '"pay"' in send("table", "GET", "/v1/namespaces/klamm/tables")[1], "the catalog has the table")
+        # The table of a cluster would need a bucket.
+        furnish(self.klamm, send, has_table=len(self.nodes) == 1)
 
 
 @pytest.mark.parametrize("logins", LOGINS)
@@ -187,7 +133,7 @@ def test_no_port_gives_what_the_listeners_deny(way, logins, tmp_path):
             assert deployment.klamm("acl deny ANONYMOUS all --topic pay").returncode == 0
             eventually(lambda: not any(is_fetched(HERE, port) for port in (9092, 9192, 9292)), "the leader has the ACL")
             eventually(lambda: ask(HERE, 8081, "GET", "/subjects/pay-value/versions")[0] == 403, "the node with the ports has it")
-        everything = {"Kafka", "SQL", "console", "registry", "proxy", "Connect", *["catalog"] * (len(nodes) == 1)}
+        everything = {*EVERYTHING, *["catalog"] * (len(nodes) == 1)}
         assert gains(HERE) == (everything if logins == "none" else set())
         from_elsewhere = gains(ELSEWHERE)
         assert "Kafka" in from_elsewhere if is_open and logins == "none" else from_elsewhere == set()
@@ -199,6 +145,72 @@ def test_no_port_gives_what_the_listeners_deny(way, logins, tmp_path):
             for port in set(listening_ports()) - set(PORTS.values()):
                 with socket.socket() as stream:
                     assert stream.connect_ex((ELSEWHERE, port)) != 0, port
+
+
+@pytest.mark.parametrize("logins", ["none", "ACLs alone"])
+@in_own_network
+def test_klamm_dev_serves_only_its_own_machine(logins, tmp_path):
+    """Its only listener has no login, so it has no passwords."""
+    overrides = [f"--override={name}={value}" for name, value in LOGINS[logins].items()]
+    with brokers.KlammProcess(["dev", "--format=json", *overrides], tmp_path / "dev.log", ["env", f"TMPDIR={tmp_path}"]) as dev:
+        addresses = json.loads(dev.wait_for_log(r'(\{.*"bootstrap".*\})\n', brokers.START_SECONDS))
+        names = {"registry": "registry", "proxy": "proxy", "connect": "connect", "sql": "sql", "table": "catalog", "admin": "console"}
+        ports = {part: int(addresses[name].rpartition(":")[2]) for part, name in names.items()}
+
+        def klamm(words, given=""):
+            command = [dev.binary, *words.split(), "--bootstrap", addresses["bootstrap"]]
+            return subprocess.run(command, input=given, text=True, capture_output=True, timeout=60, check=False)
+
+        furnish(klamm, lambda part, *request: ask(HERE, ports[part], *request), has_table=True)
+        if logins == "ACLs alone":
+            assert klamm("acl deny ANONYMOUS all --topic pay").returncode == 0
+            eventually(lambda: ask(HERE, ports["registry"], "GET", "/subjects/pay-value/versions")[0] == 403, "the broker has the ACL")
+        assert gains(HERE, ports=ports) == ({*EVERYTHING, "catalog"} if logins == "none" else set())
+        assert gains(ELSEWHERE, ports=ports) == set()
+        dev.stop()
+
+
+@pytest.mark.parametrize(("host", "logins"), [(HERE, "none"), (ELSEWHERE, "none"), (ELSEWHERE, "passwords"), (HERE, "passwords and ACLs")])
+@in_own_network
+def test_a_separate_part_gives_no_caller_what_the_listeners_deny(host, logins, tmp_path):
+    """The broker listens at `host`, the parts on all addresses. With passwords, they log in as admin."""
+    has_passwords = "passwords" in logins
+    listener = {"listeners": f"PLAINTEXT://{host}:9092", "advertised.listeners": f"PLAINTEXT://{host}:9092"}
+    with Deployment() as deployment:
+        deployment.start(tmp_path, [], [[]], {**LOGINS[logins], **brokers.NO_PARTS, **listener})
+        deployment.log_in(tmp_path, has_passwords)
+        deployment.login += ["--bootstrap", f"{host}:9092"]
+        commands = {"registry": ["registry"], "proxy": ["proxy"], "connect": ["connect"], "sql": ["sql-server", "--state-dir", tmp_path / "state"]}
+        commands["bridge"] = ["proxy", "--strimzi"]
+        parts = [
+            deployment.enter_context(brokers.KlammProcess([*words, *deployment.login, f"--listen=http://:{PORTS[part]}"], tmp_path / f"{part}.log"))
+            for part, words in commands.items()
+        ]
+        for part in parts:
+            part.url()
+        furnish(deployment.klamm, lambda part, *request: ask(HERE, PORTS[part], *request, headers=ADMIN), has_table=False)
+        of_parts = EVERYTHING - {"Kafka", "console"}
+        if not has_passwords:
+            assert gains(HERE) - {"Kafka"} == of_parts
+            assert gains(ELSEWHERE) == ({*of_parts, "Kafka"} if host == ELSEWHERE else set())
+            return
+        for address in (HERE, ELSEWHERE):
+            assert gains(address) == gains(address, basic("admin:guess")) == set()
+            assert gains(address, basic("eve:pw")) == (set() if "ACLs" in logins else of_parts)
+            assert gains(address, ADMIN) == of_parts
+        for part in commands:
+            status, refusal = ask(HERE, PORTS[part], "GET", "/")
+            assert status == 401 and "--user NAME:PASSWORD" in refusal and "--share-login" in refusal, part
+
+
+def test_no_pod_of_the_chart_or_the_operator_gives_what_the_listeners_deny():
+    if os.geteuid() != 0:
+        pytest.skip("it needs root")
+    # It enters namespaces as a whole process.
+    command = [sys.executable, Path(__file__).with_name("in_pods.py"), brokers.klamm_binary()]
+    paths = os.pathsep.join(str(brokers.ROOT / folder) for folder in ("tests/clients", "packaging/kubernetes"))
+    done = subprocess.run(command, env=os.environ | {"PYTHONPATH": paths}, text=True, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
 
 
 @in_own_network
