@@ -1,13 +1,14 @@
 //! The topics that get more replicas when the cluster grows, and what brokers report for that. `controller/growth` adds the replicas.
 //!
 //! A topic *follows the cluster* if it was created without a chosen replication factor, or holds the state of one of the platform's parts. It
-//! does so until it has three replicas. A user's topic also stops once somebody lowers its factor, or cancels an addition.
+//! does so until it has three replicas, or until somebody lowers its factor or cancels an addition.
 
 use klamm_storage::LogKey;
 
 use crate::controller::SAFE_REPLICAS;
 use crate::image::{MetadataImage, PartitionState, Topic};
 use crate::partition_index::target_replicas;
+use crate::record::TopicCreated;
 use crate::state_topics::is_topic_of_a_part;
 
 /// The most partitions of one leader that get replicas at a time.
@@ -23,10 +24,10 @@ pub struct GrowthReport {
 }
 
 impl MetadataImage {
-    /// The partitions of topics that follow the cluster, and that have fewer replicas than its brokers allow. Replicas that are being
+    /// The partitions of topics that follow the cluster, and that have fewer replicas than its brokers and `factor_max` allow. Replicas that are being
     /// added do not count yet.
-    pub fn growing_partitions(&self) -> impl Iterator<Item = (LogKey, &PartitionState)> {
-        let factor = self.default_replication_factor();
+    pub fn growing_partitions(&self, factor_max: usize) -> impl Iterator<Item = (LogKey, &PartitionState)> {
+        let factor = self.default_replication_factor().min(factor_max);
         let topics = self.following.iter().filter_map(|id| self.topic(*id));
         let partitions = topics.flat_map(|topic| {
             let topic_id = topic.id;
@@ -37,28 +38,35 @@ impl MetadataImage {
         partitions.filter(move |(_, partition)| settled_replicas(partition) < factor)
     }
 
-    /// Notes whether a new or changed topic follows the cluster. `has_no_chosen_factor` concerns only users' topics.
-    pub(crate) fn review_following(&mut self, topic: &Topic, has_no_chosen_factor: bool) {
-        let lacks_replicas =
-            || (topic.partitions.iter()).any(|partition| settled_replicas(partition) < SAFE_REPLICAS);
-        if (has_no_chosen_factor || is_topic_of_a_part(&topic.name)) && lacks_replicas() {
+    /// Notes whether a new topic follows the cluster. A part's topic does so without a mark, since an earlier release may have created it.
+    pub(crate) fn on_topic_created(&mut self, topic: &Topic, record: &TopicCreated) {
+        if record.keeps_factor {
+            self.lowered.insert_mut(topic.id);
+        } else if (record.follows_cluster || is_topic_of_a_part(&topic.name)) && lacks_replicas(topic) {
             self.following.insert_mut(topic.id);
-        } else {
-            self.following.remove_mut(&topic.id);
         }
     }
 
-    /// Like [`MetadataImage::review_following`], after a change of the partitions at these positions.
+    /// Ends the following of a topic whose partitions at these positions have changed, if that is due.
     pub(crate) fn on_replicas_changed(&mut self, before: &Topic, after: &Topic, positions: &[usize]) {
         let mut changes = positions
             .iter()
             .map(|at| (&before.partitions[*at], &after.partitions[*at]));
-        let is_lowered =
-            (changes.clone()).any(|(old, new)| target_replicas(new).len() < target_replicas(old).len());
-        if is_lowered || changes.any(|(old, new)| settled_replicas(old) != settled_replicas(new)) {
-            self.review_following(after, self.following.contains(&after.id) && !is_lowered);
+        if (changes.clone()).any(|(old, new)| target_replicas(new).len() < target_replicas(old).len()) {
+            self.following.remove_mut(&after.id);
+            if is_topic_of_a_part(&after.name) {
+                self.lowered.insert_mut(after.id);
+            }
+        } else if changes.any(|(old, new)| settled_replicas(old) < settled_replicas(new))
+            && !lacks_replicas(after)
+        {
+            self.following.remove_mut(&after.id);
         }
     }
+}
+
+fn lacks_replicas(topic: &Topic) -> bool {
+    (topic.partitions.iter()).any(|partition| settled_replicas(partition) < SAFE_REPLICAS)
 }
 
 fn settled_replicas(partition: &PartitionState) -> usize {

@@ -51,6 +51,8 @@ pub struct MetadataImage {
     pub(crate) deleted: DeletedTopics,
     /// The topics that [follow the cluster](crate::growth).
     pub(crate) following: RedBlackTreeSetSync<TopicId>,
+    /// The topics of parts that do not, because somebody has lowered their replication factor.
+    pub(crate) lowered: RedBlackTreeSetSync<TopicId>,
     /// The number of partitions of all topics.
     pub(crate) partition_count: usize,
     pub(crate) index: crate::partition_index::PartitionIndex,

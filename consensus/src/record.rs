@@ -190,6 +190,9 @@ pub struct TopicCreated {
     /// Whether it gets more replicas when the cluster grows, since nobody has chosen their number.
     #[field(versions = "1+", tagged = "1+", tag = 0)]
     pub follows_cluster: bool,
+    /// Whether it gets none, although it is the topic of a part: somebody has lowered their number.
+    #[field(versions = "1+", tagged = "1+", tag = 1)]
+    pub keeps_factor: bool,
 }
 
 /// A partition's replicas and leader.

@@ -241,7 +241,7 @@ fn create_topic(
     if let Some(metric) = metric_name(&name) {
         image.names_by_metric.insert_mut(Str::from(metric), name.clone());
     }
-    image.review_following(&topic, r.follows_cluster);
+    image.on_topic_created(&topic, r);
     put_topic(image, delta, None, topic);
     if !r.configs.is_empty() {
         edit_configs(image, delta, ConfigResource::Topic(name), &r.configs);
@@ -257,6 +257,7 @@ fn delete_topic(
     let topic = image.topic(id).cloned().ok_or(ReplayError::NoTopic(id))?;
     image.topics.remove_mut(&id);
     image.following.remove_mut(&id);
+    image.lowered.remove_mut(&id);
     image.deleted.push(id);
     image.tiers.drop_topic(delta, id);
     image.partition_count -= topic.partitions.len();

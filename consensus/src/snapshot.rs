@@ -443,6 +443,7 @@ fn created(image: &MetadataImage, topic: &Topic) -> TopicCreated {
         partitions: topic.partitions.iter().map(partition_record).collect(),
         configs: config_records(configs.into_iter().flat_map(|c| c.iter())),
         follows_cluster: image.following.contains(&topic.id),
+        keeps_factor: image.lowered.contains(&topic.id),
     }
 }
 

@@ -46,11 +46,9 @@ fn is_changelog(name: &str) -> bool {
         && name.ends_with("-v2-changelog")
 }
 
-/// Whether one of the platform's parts keeps its state or its intermediate results in this topic.
+/// Whether one of the platform's parts keeps its state in this topic.
 pub(crate) fn is_topic_of_a_part(name: &str) -> bool {
-    name.starts_with("__klamm_")
-        || name.starts_with("_confluent-ksql-default_query_")
-        || NAMED.iter().any(|(known, _)| *known == name)
+    name.starts_with("__klamm_") || is_changelog(name) || NAMED.iter().any(|(known, _)| *known == name)
 }
 
 fn is_mirror(configs: &Configs) -> bool {

@@ -45,8 +45,7 @@ impl DecisionBuilder<'_> {
     }
 
     /// Places three replicas, or as many as there are brokers. Brokers that are down or shutting down count, so that a
-    /// restart does not leave a topic with fewer replicas. Cordoned brokers count too, but get no replica, so the topic
-    /// is refused if it needs them.
+    /// restart does not leave a topic with fewer replicas. The topic gets those of cordoned brokers once they take replicas again.
     pub(super) fn place_safely(&mut self, partitions: i32) -> Result<Vec<PartitionState>, ApiError> {
         let image = self.image.clone();
         let mut brokers = usable_brokers(&image);
@@ -180,9 +179,8 @@ fn choose_brokers(
 
 /// Keeps the brokers that may get a replica under the safe default. Returns how many replicas a partition needs.
 fn keep_safe_brokers(brokers: &mut Vec<UsableBroker<'_>>) -> i16 {
-    brokers.retain(|broker| !broker.is_drained);
+    brokers.retain(|broker| !broker.is_drained && !broker.is_cordoned);
     let copies = i16::try_from(brokers.len().clamp(1, SAFE_REPLICAS)).unwrap_or(1);
-    brokers.retain(|broker| !broker.is_cordoned);
     for broker in brokers {
         broker.fenced |= broker.leaves;
     }
@@ -237,9 +235,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cordon_does_not_lower_the_safe_number_of_replicas() {
+    fn drained_and_cordoned_brokers_do_not_count_for_the_default_factor() {
         // The number of brokers, and whether the first is drained or cordoned; the replicas, and the brokers for them.
-        for (brokers, is_drained, expected) in [(3, false, (3, 2)), (4, false, (3, 3)), (3, true, (2, 2))] {
+        for (brokers, is_drained, expected) in [(3, false, (2, 2)), (4, false, (3, 3)), (3, true, (2, 2))] {
             let broker = |id: i32| UsableBroker {
                 id: BrokerId(id),
                 rack: None,

@@ -105,6 +105,7 @@ impl DecisionBuilder<'_> {
             partitions: partitions.iter().map(partition_record).collect(),
             configs: config_records(created.configs.iter()),
             follows_cluster: topic.assignments.is_empty() && self.replication_factor_of(topic).is_none(),
+            keeps_factor: false,
         });
         self.switch_producer_id_region(&created.configs);
         Ok(created)

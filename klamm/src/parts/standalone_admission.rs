@@ -3,7 +3,7 @@
 //! The process may reach more than its callers do: by its login, by its certificate, or because the brokers listen only on
 //! its machine. It lends none of that to a caller, unless the user has chosen `--share-login`.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use klamm_broker::config::is_loopback;
@@ -38,7 +38,10 @@ pub(super) async fn of_brokers(
         .bootstrap
         .split(',')
         .map(|address| host_of(address.trim()));
-    if hosts.any(is_loopback) {
+    // A connection to the unspecified address arrives from loopback too.
+    if hosts
+        .any(|host| is_loopback(host) || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()))
+    {
         return Admission {
             open: OpenAddresses(vec![Ipv4Addr::LOCALHOST.into()]),
             remedy: Some(LOOPBACK_REMEDY),

@@ -75,7 +75,7 @@ def writes_on(writer):
 
 def test_one_node_becomes_three_and_survives_the_loss_of_the_first(start):
     first = start(1, "broker,controller", {})
-    klamm(first, "topic create events --partitions 3")
+    klamm(first, "topic create events --partitions 3 --replication-factor 1")
     writer = Writer(first.bootstrap, "events")
     writes_on(writer)
     first.stop()
@@ -140,6 +140,7 @@ def test_a_move_is_no_faster_than_its_rate(start):
     voters = {1: brokers.quiet_port()}
     first = start(1, "broker,controller", voters)
     klamm(first, "config set --all-brokers klamm.move.rate=2000000")
+    klamm(first, "topic create large --replication-factor 1")
     producer = Producer({"bootstrap.servers": first.bootstrap})
     for _ in range(60):
         producer.produce("large", bytes(100_000))
@@ -157,6 +158,7 @@ def test_a_move_whose_topic_is_deleted_or_whose_target_stops_does_not_count_as_d
     voters = {1: brokers.quiet_port()}
     first = start(1, "broker,controller", voters)
     klamm(first, "config set --all-brokers klamm.move.rate=10000")
+    klamm(first, "topic create large --replication-factor 1")
     producer = Producer({"bootstrap.servers": first.bootstrap})
     for _ in range(60):
         producer.produce("large", bytes(100_000))

@@ -108,11 +108,11 @@ fn only_topics_without_a_chosen_factor_and_those_of_parts_grow() {
     world.create_with_factor("chosen", 1);
     world.create_with_factor("_schemas", 1);
     world.create("assigned", &[1], &[]);
-    assert_eq!(world.image.growing_partitions().count(), 0);
+    assert_eq!(world.image.growing_partitions(3).count(), 0);
     world.join(2, 0);
     world.join(3, 0);
     let (restored, _) = decode_image(encode_image(&world.image, Default::default())).unwrap();
-    assert_eq!(restored.growing_partitions().count(), 2);
+    assert_eq!(restored.growing_partitions(3).count(), 2);
     let topics = ["default", "chosen", "_schemas", "assigned"];
     world.grow(&topics.map(|name| (name, 10)), &[100, 100]);
     assert_eq!(topics.map(|name| world.sorted_replicas(name).len()), [3, 1, 3, 1]);
@@ -137,13 +137,18 @@ fn replicas_are_added_only_where_they_fit_beside_those_that_are_being_copied() {
 
 #[test]
 fn a_topic_stops_growing_once_a_user_cancels_an_addition() {
-    let mut world = World::with_min_isr(&[0]);
-    world.create_with_factor("t", -1);
-    world.join(2, 0);
-    world.grow(&[("t", 1)], &[100]);
-    assert_eq!(world.reassign("t", None), 0);
-    world.grow(&[("t", 1)], &[100]);
-    assert_eq!(world.sorted_replicas("t"), [1]);
+    for name in ["t", "_schemas"] {
+        let mut world = World::with_min_isr(&[0]);
+        world.create_with_factor(name, -1);
+        world.join(2, 0);
+        world.grow(&[(name, 1)], &[100]);
+        assert_eq!(world.reassign(name, None), 0);
+        world.image = decode_image(encode_image(&world.image, Default::default()))
+            .unwrap()
+            .0;
+        world.grow(&[(name, 1)], &[100]);
+        assert_eq!(world.sorted_replicas(name), [1]);
+    }
 }
 
 #[test]

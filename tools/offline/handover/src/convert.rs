@@ -59,7 +59,7 @@ pub(crate) fn from_kafka(kraft: &KraftMetadata, node_id: i32, check: ConfigCheck
             name: topic.name.clone(),
             partitions: topic.partitions.values().map(|p| partition(p, node_id)).collect(),
             configs: converted.configs(TOPIC, &topic.name, own, check),
-            follows_cluster: false,
+            ..TopicCreated::default()
         };
         converted.records.push(record.into());
     }

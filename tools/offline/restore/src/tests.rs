@@ -132,7 +132,7 @@ fn add(line: &FlakyLink, manifest: &mut Manifest, topic: &str, mut batches: Vec<
             name: "segment.bytes".into(),
             value: Some("2000".into()),
         }],
-        follows_cluster: false,
+        ..TopicCreated::default()
     };
     manifest.metadata.push(MetadataRecord::from(created).encode());
     manifest.logs.push(log);
