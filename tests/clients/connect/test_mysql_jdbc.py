@@ -179,6 +179,23 @@ def test_polling_misses_no_update_that_took_its_time_and_then_waited_for_a_lock(
     assert [row["n"] for row in polled(klamm, name, 3)] == [0, 1, 2]
 
 
+def test_polling_misses_no_row_of_a_function_that_waits_before_it_writes(klamm, mysql, poll):
+    mysql.sql(f"""CREATE TABLE called (id serial, n int, {CHANGED}); INSERT INTO called VALUES (1, 0, '2020-01-01')""")
+    poll("called", {"mode": "timestamp+incrementing", "timestamp.column.name": "at"})
+    polled(klamm, "called", 1)
+    with ThreadPoolExecutor() as threads, contextlib.closing(mysql.connect()) as holder:
+        run(holder, "SET GLOBAL log_bin_trust_function_creators = 1; DO GET_LOCK('called', 0)")
+        run(holder, "CREATE FUNCTION place() RETURNS int BEGIN DO GET_LOCK('called', 60); INSERT INTO called (n) VALUES (1); RETURN 1; END")
+        call = threads.submit(mysql.sql, "SELECT place()")
+        eventually(lambda: mysql.sql("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'User lock'"), [["1"]])
+        let_the_poller_look(mysql)
+        mysql.sql("INSERT INTO called (n) VALUES (2)")
+        let_the_poller_look(mysql)
+        run(holder, "DO RELEASE_LOCK('called')")
+        call.result()
+    assert [row["n"] for row in polled(klamm, "called", 3)] == [0, 1, 2]
+
+
 def test_polling_by_time_misses_no_row_of_the_same_second_in_the_servers_time_zone(klamm, mysql, poll):
     mysql.sql("CREATE TABLE seconds (n int, at datetime NOT NULL DEFAULT CURRENT_TIMESTAMP)")
     poll("seconds", {"mode": "timestamp", "timestamp.column.name": "at"})

@@ -385,7 +385,7 @@ def test_a_listed_table_is_polled_if_it_is_partitioned_and_named_if_it_is_missin
     """)
     poll("split", {"table.whitelist": "split,mispelt", "table.poll.interval.ms": 200})
     assert polled_ids(klamm, "split", 1) == [1]
-    connect.wait_for("split", trace="were not found, and are not read: mispelt")
+    connect.wait_for("split", trace="match no table: mispelt in table.whitelist")
     postgres.sql("CREATE TABLE mispelt (id int PRIMARY KEY)")
     eventually(lambda: connect.ask("GET", "/connectors/split/tasks/0/status").get("trace"), None)
 

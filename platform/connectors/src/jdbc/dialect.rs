@@ -73,6 +73,14 @@ impl Address {
         }
     }
 
+    /// The database that may stand before a table's schema. MySQL has no schemas.
+    pub(crate) fn catalog(&self) -> Option<&str> {
+        match self {
+            Address::Postgres(address) => Some(&address.database),
+            Address::MySql(_) => None,
+        }
+    }
+
     /// `HOST:PORT/DATABASE`, for messages.
     pub(crate) fn location(&self) -> String {
         match self {

@@ -3,6 +3,8 @@
 mod dialect;
 pub(crate) mod sink;
 pub(crate) mod source;
+mod table_name;
 
 pub(crate) use self::dialect::{Address, DIALECT_NAMES, Dialect, quoted, review_url};
 pub(crate) use self::source::TableId;
+pub(crate) use self::table_name::TableName;

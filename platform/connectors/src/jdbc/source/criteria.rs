@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 
 use super::clock::TimeRange;
 use crate::jdbc::dialect::Dialect;
+use crate::jdbc::table_name::{TableName, split_names};
 use crate::postgres::literal;
 
 /// A table by schema and name.
@@ -28,11 +29,16 @@ impl TableId {
         format!("{}.{}", dialect.quoted(&self.schema), dialect.quoted(&self.name))
     }
 
-    /// Whether a text names it with its schema, with quotes or without.
-    pub(super) fn has_full_name(&self, text: &str) -> bool {
-        [self.plain(), self.quoted(), self.quoted_in(Dialect::MySql)]
-            .iter()
-            .any(|name| name == text)
+    /// Whether a text names it with its schema. `catalog` is the database that may stand before that.
+    pub(super) fn has_full_name(&self, text: &str, catalog: Option<&str>) -> bool {
+        let TableName { schema, name } = TableName::parse(text, catalog);
+        schema.as_ref() == Some(&self.schema) && name == self.name || text == self.plain()
+    }
+
+    /// Whether a text names it, with its schema or without.
+    pub(super) fn has_name(&self, text: &str, catalog: Option<&str>) -> bool {
+        let TableName { schema, name } = TableName::parse(text, catalog);
+        schema.is_none() && name == self.name || text == self.name || self.has_full_name(text, catalog)
     }
 
     /// `public.users`, as in positions and patterns.
@@ -42,24 +48,13 @@ impl TableId {
 
     /// Parses names from [`TableId::quoted`], separated by commas.
     pub(crate) fn list(text: &str) -> Vec<TableId> {
-        let mut names = vec![String::new()];
-        let mut chars = text.chars().peekable();
-        let mut quoted = false;
-        while let Some(c) = chars.next() {
-            let name = names.last_mut().expect("there is always one");
-            match c {
-                '"' if quoted && chars.peek() == Some(&'"') => name.extend(chars.next()),
-                '"' => quoted = !quoted,
-                '.' | ',' if !quoted => names.push(String::new()),
-                _ => name.push(c),
-            }
-        }
+        let names = split_names(text, &['.', ',']);
         let (pairs, _) = names.as_chunks();
         pairs
             .iter()
             .map(|[schema, name]| TableId {
-                schema: schema.clone(),
-                name: name.clone(),
+                schema: schema.text.clone(),
+                name: name.text.clone(),
             })
             .collect()
     }

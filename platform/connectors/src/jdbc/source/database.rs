@@ -29,6 +29,13 @@ pub(crate) struct WaitState {
     mysql: mysql::WaitState,
 }
 
+impl WaitState {
+    /// The warning about a wait that takes long.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.postgres.warning().or_else(|| self.mysql.horizon.warning())
+    }
+}
+
 impl Database {
     pub(crate) async fn open(address: &Address) -> Result<Database, ConnectError> {
         Ok(match address {
@@ -95,6 +102,15 @@ impl Database {
                 "the server's clock shows {texts:?}"
             ))),
         }
+    }
+
+    /// The start of the oldest transaction that may still write rows with that time. In MySQL, each statement has its own.
+    pub(crate) async fn oldest_transaction_us(&mut self) -> Result<Option<i64>, ConnectError> {
+        let Database::Postgres(connection) = self else {
+            return Ok(None);
+        };
+        let rows = connection.rows(&postgres::oldest_transaction_query()).await?;
+        Ok(rows.first().and_then(|row| instant_us(&row.text(0))))
     }
 
     /// Whether the selection that was described last has a row with a condition.

@@ -24,7 +24,7 @@ use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::{PollResult, Source, SourceOffsets, TaskPlan};
 use klamm_connect_runtime::invalid_text::{ReplacementCounter, has_keys_in_values};
 use klamm_connect_runtime::names::{ConfigFinding, NameRule, SupportLevel};
-use klamm_connect_runtime::pattern::RegexList;
+use klamm_connect_runtime::pattern::{Regex, RegexList};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 use klamm_formats::time::Zone;
 use klamm_support::clock::unix_ms;
@@ -114,8 +114,8 @@ impl Source for JdbcSource {
             return Ok(TaskPlan::single(settings));
         }
         let tables = Database::open(&address).await?.into_tables(settings).await?;
-        let missing = missing_tables(settings, &tables)?;
-        let tables = chosen(settings, tables)?;
+        let missing = unmatched_entries(settings, &tables, address.catalog())?;
+        let tables = chosen(settings, tables, address.catalog())?;
         if tables.is_empty() {
             // Not a permanent error: the tables may still be created.
             return Err(ConnectError::Unavailable(format!(
@@ -193,6 +193,7 @@ impl Source for JdbcSource {
                 fields: None,
                 previous_us: None,
                 waiting: WaitState::default(),
+                held_back_us: 0,
             })
         };
         let readers: Vec<TableReader> = match query(settings) {
@@ -206,9 +207,11 @@ impl Source for JdbcSource {
             true => Vec::new(),
             false => database.warnings().await?,
         };
-        warnings.extend(settings.optional("klamm.missing.tables").map(|names| {
-            format!("these listed tables were not found, and are not read: {names}. {TABLE_TYPES_HINT}")
-        }));
+        warnings.extend(
+            settings
+                .optional("klamm.missing.tables")
+                .map(|names| format!("these entries match no table: {names}. {TABLE_TYPES_HINT}")),
+        );
         let watch = match &mut database {
             Database::Postgres(connection) => {
                 BackendWatch::start(self::address(settings)?, connection).await?
@@ -327,17 +330,23 @@ fn mapped<'a>(
     name: &str,
     table: Option<&TableId>,
 ) -> Result<Option<&'a str>, ConnectError> {
-    let fault = |reason: &str| ConnectError::Config(format!("{name}: {reason}"));
     for entry in settings.list(name) {
-        let (pattern, columns) = entry
-            .rsplit_once(':')
-            .ok_or_else(|| fault("PATTERN:COLUMN is wanted"))?;
-        let pattern = klamm_connect_runtime::pattern::whole(pattern.trim()).map_err(|error| fault(&error))?;
+        let (pattern, columns) = mapping_entry(name, entry)?;
         if table.is_some_and(|table| pattern.is_match(&table.plain())) {
-            return Ok(Some(columns.trim()));
+            return Ok(Some(columns));
         }
     }
     Ok(None)
+}
+
+/// Reads `PATTERN:TEXT`.
+fn mapping_entry<'a>(setting: &str, entry: &'a str) -> Result<(Regex, &'a str), ConnectError> {
+    let fault = |reason: &str| ConnectError::Config(format!("{setting}: {reason}"));
+    let (pattern, columns) = entry
+        .rsplit_once(':')
+        .ok_or_else(|| fault("PATTERN:COLUMN is wanted"))?;
+    let pattern = klamm_connect_runtime::pattern::whole(pattern.trim()).map_err(|error| fault(&error))?;
+    Ok((pattern, columns.trim()))
 }
 
 fn criteria(settings: &Settings, table: Option<&TableId>) -> Result<Criteria, ConnectError> {
@@ -441,21 +450,36 @@ fn first_position(settings: &Settings) -> TableOffset {
     }
 }
 
-/// The entries of `table.whitelist` and `table.include.list` that match no existing table.
-fn missing_tables<'a>(settings: &'a Settings, tables: &[TableId]) -> Result<Vec<&'a str>, ConnectError> {
-    let mut missing = settings.list("table.whitelist");
-    missing.retain(|name| {
-        !tables
-            .iter()
-            .any(|table| table.name == *name || table.has_full_name(name))
-    });
-    for pattern in settings.list("table.include.list") {
-        let patterns = table_patterns("table.include.list", &[pattern])?;
-        if !tables.iter().any(|table| patterns.is_match(&table.plain())) {
-            missing.push(pattern);
+/// The entries of the settings about tables that match no existing table, each with its setting.
+fn unmatched_entries(
+    settings: &Settings,
+    tables: &[TableId],
+    catalog: Option<&str>,
+) -> Result<Vec<String>, ConnectError> {
+    let mut unmatched = Vec::new();
+    let mut check = |setting: &str, entry: &str, matches: &dyn Fn(&TableId) -> bool| {
+        if !tables.iter().any(matches) {
+            unmatched.push(format!("{entry} in {setting}"));
+        }
+    };
+    for setting in ["table.whitelist", "table.blacklist"] {
+        for name in settings.list(setting) {
+            check(setting, name, &|table| table.has_name(name, catalog));
         }
     }
-    Ok(missing)
+    for setting in ["table.include.list", "table.exclude.list"] {
+        for pattern in settings.list(setting) {
+            let patterns = table_patterns(setting, &[pattern])?;
+            check(setting, pattern, &|table| patterns.is_match(&table.plain()));
+        }
+    }
+    for setting in ["incrementing.column.mapping", "timestamp.columns.mapping"] {
+        for entry in settings.list(setting) {
+            let (pattern, _) = mapping_entry(setting, entry)?;
+            check(setting, entry, &|table| pattern.is_match(&table.plain()));
+        }
+    }
+    Ok(unmatched)
 }
 
 fn table_patterns(setting: &str, patterns: &[&str]) -> Result<RegexList, ConnectError> {
@@ -465,11 +489,12 @@ fn table_patterns(setting: &str, patterns: &[&str]) -> Result<RegexList, Connect
 }
 
 /// The tables that the settings select.
-fn chosen(settings: &Settings, tables: Vec<TableId>) -> Result<Vec<TableId>, ConnectError> {
-    let named = |names: &[&str], table: &TableId| {
-        let is_it = |name: &&str| table.name == *name || table.has_full_name(name);
-        names.iter().any(is_it)
-    };
+fn chosen(
+    settings: &Settings,
+    tables: Vec<TableId>,
+    catalog: Option<&str>,
+) -> Result<Vec<TableId>, ConnectError> {
+    let named = |names: &[&str], table: &TableId| names.iter().any(|name| table.has_name(name, catalog));
     let patterns = |name: &str| table_patterns(name, &settings.list(name));
     let (only, never) = (settings.list("table.whitelist"), settings.list("table.blacklist"));
     if !only.is_empty() && !never.is_empty() {
@@ -518,7 +543,7 @@ mod tests {
                 name: name.into(),
             }
         });
-        let chosen = chosen(&settings, tables.to_vec()).map_err(|error| error.to_string())?;
+        let chosen = chosen(&settings, tables.to_vec(), Some("d")).map_err(|error| error.to_string())?;
         Ok(chosen.iter().map(TableId::plain).collect())
     }
 
@@ -526,6 +551,10 @@ mod tests {
     fn tables_are_chosen_by_name_or_by_pattern() {
         assert_eq!(
             picked(&[("table.whitelist", "orders,b.users")]).unwrap(),
+            ["a.orders", "b.users"]
+        );
+        assert_eq!(
+            picked(&[("table.whitelist", r#""orders",d.b."users",other.b.items"#)]).unwrap(),
             ["a.orders", "b.users"]
         );
         assert_eq!(

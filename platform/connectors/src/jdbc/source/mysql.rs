@@ -3,7 +3,7 @@
 //! These servers do not tell which transactions write to a table, but they show uncommitted rows. So the reader
 //!
 //! 1. notes the end: the highest committed number, or the current second;
-//! 2. waits for the writing statements that are running, since one may have its number or time and no row yet. It sees
+//! 2. waits for the running statements that may write, since one may have its number or time and no row yet. It sees
 //!    those of other users only with the right PROCESS;
 //! 3. reads checksums of the rows up to the end, first with uncommitted rows and then without, until they agree.
 //!
@@ -57,7 +57,7 @@ pub(crate) struct WaitState {
     /// The noted end, and a time after it was noted.
     end: Option<(TableOffset, Instant)>,
     have_statements_ended: bool,
-    horizon: Watermark,
+    pub horizon: Watermark,
 }
 
 impl Session {
@@ -125,7 +125,7 @@ impl Session {
                 schema: row.text(0),
                 name: row.text(1),
             };
-            (takes_all || row.text(2) == "1" || named.iter().any(|name| table.has_full_name(name)))
+            (takes_all || row.text(2) == "1" || named.iter().any(|name| table.has_full_name(name, None)))
                 .then_some(table)
         };
         Ok(rows.iter().filter_map(table).collect())
@@ -197,7 +197,9 @@ impl Session {
         waiting.end = Some((end, since));
         let topic = &selection.topic;
         if !waiting.have_statements_ended {
-            let writers = self.statements(since.elapsed().as_secs()).await?;
+            let writers = self
+                .statements(since.elapsed().as_secs(), until_us.is_some())
+                .await?;
             if let Err(pause) =
                 waiting
                     .horizon
@@ -249,14 +251,16 @@ impl Session {
     }
 
     /// The sessions with a writing statement of at least this age. It may be for any table: triggers and procedures
-    /// write to tables that a statement does not name.
-    async fn statements(&mut self, seconds: u64) -> Result<String, ConnectError> {
+    /// write to tables that a statement does not name. A stored function writes with the time at which its caller began, so
+    /// `is_by_time` adds the statements that may call one.
+    async fn statements(&mut self, seconds: u64, is_by_time: bool) -> Result<String, ConnectError> {
         let sql = format!(
             "SELECT ID, LEFT(INFO, 4000) FROM information_schema.PROCESSLIST \
              WHERE INFO IS NOT NULL AND ID <> CONNECTION_ID() AND TIME >= {seconds}"
         );
         let rows = self.connection.rows(&sql).await?;
-        let writers = rows.iter().filter(|row| may_write(&row.text(1)));
+        let is_writer = |sql: &str| may_write(sql) || is_by_time && may_call_function(sql);
+        let writers = rows.iter().filter(|row| is_writer(&row.text(1)));
         Ok(writers.map(|row| row.text(0) + " ").collect())
     }
 
@@ -447,6 +451,19 @@ fn may_write(sql: &str) -> bool {
     }
 }
 
+/// Whether a statement that only seems to read has a name right before a parenthesis.
+fn may_call_function(sql: &str) -> bool {
+    let sql = sql.trim_start().to_ascii_lowercase();
+    let is_definition = ["show", "alter", "create", "explain"]
+        .iter()
+        .any(|word| sql.starts_with(word));
+    let ends_name = |letter: char| letter.is_alphanumeric() || "_$`".contains(letter);
+    !is_definition
+        && sql
+            .match_indices('(')
+            .any(|(at, _)| sql[..at].ends_with(ends_name))
+}
+
 /// Gives a column the schema of the Java connector.
 fn mapped(column: &mysql::Column, mapping: TypeMapping, address: &Address, is_computed: bool) -> Column {
     let is_unsigned = column.flags.contains(ColumnFlags::UNSIGNED_FLAG);
@@ -531,7 +548,9 @@ mod tests {
             "DO last_update",
             "SELECT * FROM t INTO OUTFILE 'f'",
         ] {
-            assert!(!may_write(sql), "{sql}");
+            assert!(!may_write(sql) && !may_call_function(sql), "{sql}");
         }
+        assert!(may_call_function("SELECT place_order(1)") && may_call_function("DO SLEEP(1)"));
+        assert!(!may_call_function("SELECT * FROM (SELECT 1) t WHERE (a OR b)"));
     }
 }

@@ -1,7 +1,11 @@
 //! Polling in PostgreSQL: tables, columns, and the transactions that write to a table or its sequence.
 //!
-//! `pg_locks` names these writers. Three kinds hold no such lock: those on the primary of a standby, those that
-//! reserved their number in an earlier transaction, and those that took their time at BEGIN and have not written yet.
+//! `pg_locks` names these writers. But `now()` is the time of BEGIN, so a transaction that has only read so far may still write
+//! an earlier row. Polling by time therefore ends before the oldest open transaction. Without `pg_read_all_stats`, a role does
+//! not see when those of other roles began, so it waits for them as for writers.
+//!
+//! Two kinds of writers stay unseen: those on the primary of a standby, and those that reserved their number in an earlier
+//! transaction.
 
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::settings::Settings;
@@ -30,6 +34,10 @@ const WRITERS: &str = "WITH locks AS MATERIALIZED (SELECT pid, relation, mode, v
      AND (c.oid IN (TABLE own) OR c.relkind = 'S' AND EXISTS (SELECT FROM pg_depend d WHERE d.objid = c.oid \
      AND d.classid = 'pg_class'::regclass AND d.refobjid IN (TABLE own)))";
 
+/// The other sessions that may write to this database. Autovacuum has no user.
+const OTHER_SESSIONS: &str = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid() \
+     AND usesysid IS NOT NULL AND query !~* '^[[:space:]]*vacuum'";
+
 /// The query for [`ServerClock::from_times`](super::clock::ServerClock::from_times). The session has the server's zone.
 pub(crate) const CLOCK: &str = "SELECT now(), (now() - INTERVAL '1 hour')::timestamp, now()::timestamp, \
      (now() + INTERVAL '1 hour')::timestamp";
@@ -38,6 +46,11 @@ pub(crate) const CLOCK: &str = "SELECT now(), (now() - INTERVAL '1 hour')::times
 /// with NO INHERIT, and a foreign table's are not checked.
 const HAS_NO_NULLS: &str = "a.attnotnull AND c.relkind <> 'f' AND NOT EXISTS (SELECT FROM pg_constraint n \
      WHERE n.conrelid = a.attrelid AND n.contype = 'n' AND a.attnum = ANY (n.conkey) AND (NOT n.convalidated OR n.connoinherit))";
+
+/// The query for the start of the oldest open transaction, among those whose start the role may see.
+pub(crate) fn oldest_transaction_query() -> String {
+    format!("SELECT min(xact_start) {OTHER_SESSIONS}")
+}
 
 /// All existing tables, ordered by name.
 pub(crate) async fn tables(
@@ -147,7 +160,7 @@ pub(crate) async fn describe(
                     "; cast it to text in a view or query, or leave it out with klamm.extra.types=false"
                 }
                 oid::NUMERIC if column.modifier < 0 => {
-                    "; it says no scale: numeric.mapping=best_fit makes it a double"
+                    "; it says no scale: give it one in a view or query, or round it to a double with numeric.mapping=best_fit"
                 }
                 _ => "",
             },
@@ -301,5 +314,13 @@ fn end_query(selection: &TableQuery) -> String {
         // It reads no row, but takes the locks that name the tables.
         _ => format!("SELECT NULL FROM ({select}\n) AS rows LIMIT 0"),
     };
-    format!("SELECT ({highest}), ({WRITERS})")
+    if criteria.timestamps.is_empty() {
+        return format!("SELECT ({highest}), ({WRITERS})");
+    }
+    // Every role sees the lock that each transaction has on its own id.
+    let of_unknown_age = format!(
+        "SELECT string_agg(virtualtransaction, ' ') FROM pg_locks WHERE locktype = 'virtualxid' \
+         AND pid IN (SELECT pid {OTHER_SESSIONS} AND xact_start IS NULL)"
+    );
+    format!("SELECT ({highest}), concat_ws(' ', ({WRITERS}), ({of_unknown_age}))")
 }

@@ -19,6 +19,7 @@ use super::criteria::{ConvertedColumns, TableOffset, TableQuery, whole};
 use super::database::{Database, WaitState};
 use super::mapping::TypeMapping;
 use super::position::{EXTRA_TYPES, PositionOrigin, TimeKey};
+use super::watermark::WARN_AFTER;
 use crate::jdbc::dialect::Dialect;
 use crate::postgres::text_parser::TextParser;
 
@@ -62,6 +63,8 @@ pub(crate) struct TableReader {
     pub previous_us: Option<i64>,
     pub fields: Option<RowSchema>,
     pub waiting: WaitState,
+    /// The age of the oldest open transaction at the last poll by time.
+    pub held_back_us: i64,
     pub due: Instant,
 }
 
@@ -102,6 +105,9 @@ impl TableReader {
             return Ok(None);
         };
         let server = database.clock().await?;
+        // A transaction that begins after the clock was read has a later time.
+        let oldest_us = database.oldest_transaction_us().await?;
+        self.held_back_us = oldest_us.map_or(0, |oldest_us| server.now_us.saturating_sub(oldest_us).max(0));
         if let Some((origin, us)) = self.origin.take().zip(self.selection.position.timestamp_us) {
             let candidates = key.candidates_us(us, origin, server);
             self.selection.position = position_among(database, &self.selection, &candidates).await?;
@@ -122,9 +128,13 @@ impl TableReader {
             // MySQL compares such a DATETIME as UTC, although the server fills it in its own zone.
             now_us = LocalClock::new(None, ClockLimit::Server).settled_us(server);
         }
-        Ok(Some(key.floor_us(
-            now_us.saturating_sub(criteria.delay_us.max(0)).max(0),
-        )))
+        Ok(Some(
+            key.floor_us(
+                now_us
+                    .saturating_sub(criteria.delay_us.max(self.held_back_us))
+                    .max(0),
+            ),
+        ))
     }
 
     /// Reads up to a number of rows; returns whether these were all.
@@ -208,7 +218,17 @@ impl TableReader {
                 self.selection.criteria.timestamps.join(" or ")
             )
         });
-        late.into_iter().chain(self.column_warning())
+        let is_held_back = Duration::from_micros(self.held_back_us.unsigned_abs()) >= WARN_AFTER;
+        let held_back = is_held_back.then(|| {
+            format!(
+                "new rows for {} wait for an open transaction, which may still write rows with the time of its BEGIN. It has \
+                 the oldest xact_start in pg_stat_activity",
+                self.selection.topic
+            )
+        });
+        [late, held_back, self.waiting.warning(), self.column_warning()]
+            .into_iter()
+            .flatten()
     }
 
     fn column_warning(&self) -> Option<String> {

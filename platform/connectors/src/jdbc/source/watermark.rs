@@ -2,7 +2,7 @@
 //!
 //! A transaction takes its number or time when it writes, and may commit after one that took a higher one. So the
 //! reader notes the highest visible number, and then the transactions that write to the table. Once these have ended,
-//! every row up to that number is visible or will never be. Other transactions hold nothing up.
+//! every row up to that number is visible or will never be.
 //!
 //! `postgres` and `mysql` say how each database reports its writers, and which writers it does not report.
 
@@ -16,8 +16,8 @@ use super::criteria::TableOffset;
 /// The first pause while writers are waited for. It grows with the time that they have taken.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// After this time, the log says why no rows come.
-const WARN_AFTER: Duration = Duration::from_secs(60);
+/// After this time, the task's status says why no rows come.
+pub(crate) const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The position up to which to read, or the pause before the next poll while writers have to end first.
 pub(crate) type WatermarkResult = Result<TableOffset, Duration>;
@@ -28,7 +28,8 @@ struct PendingWatermark {
     until: TableOffset,
     writers: BTreeSet<String>,
     since: Instant,
-    is_logged: bool,
+    /// Set once the wait has taken long.
+    warning: Option<String>,
 }
 
 /// Tracks the watermark of one table or query.
@@ -36,7 +37,7 @@ struct PendingWatermark {
 pub(crate) struct Watermark(Option<PendingWatermark>);
 
 impl Watermark {
-    /// Takes the current end of the table and its writers; returns the position up to which to read. In the log, `hint`
+    /// Takes the current end of the table and its writers; returns the position up to which to read. In a warning, `hint`
     /// follows the writers.
     ///
     /// # Errors
@@ -64,17 +65,21 @@ impl Watermark {
             until: end,
             writers,
             since: now,
-            is_logged: false,
+            warning: None,
         });
         let waited = now - pending.since;
-        if waited >= WARN_AFTER && !std::mem::replace(&mut pending.is_logged, true) {
-            tracing::warn!(
-                topic,
-                "new rows wait for open transactions that write to the table: {:?} {hint}",
-                Vec::from_iter(pending.writers.iter().take(100))
-            );
+        if waited >= WARN_AFTER && pending.warning.is_none() {
+            let writers = Vec::from_iter(pending.writers.iter().take(100));
+            pending.warning = Some(format!(
+                "new rows for {topic} wait for open transactions that may write to the table: {writers:?} {hint}"
+            ));
         }
         Err(waited.max(PAUSE_MIN))
+    }
+
+    /// The warning about a wait that takes long.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.0.as_ref()?.warning.clone()
     }
 }
 
