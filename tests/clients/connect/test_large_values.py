@@ -118,16 +118,15 @@ def test_a_large_value_is_read_again_across_changed_keys_and_a_placeholder_shows
     assert problem["name"] == "KlammConnectorIncomplete" and "ReselectColumnsPostProcessor" in problem["advice"]
 
 
-def test_a_skipped_record_and_a_destination_that_keeps_truncated_rows_show_in_health(servers):
+def test_a_skipped_record_and_a_destination_that_rounds_values_show_in_health(servers):
     postgres, klamm, connect, admin = servers
     postgres.sql("""
-        CREATE TABLE vast (id int PRIMARY KEY, body text);
-        CREATE TABLE kept (LIKE vast INCLUDING ALL);
+        CREATE TABLE vast (id int PRIMARY KEY, body text, at timestamptz DEFAULT '2024-02-29 12:00Z');
+        CREATE TABLE kept (id int PRIMARY KEY, body text, at date);
         INSERT INTO vast VALUES (1, repeat('x', 1100000)), (2, '');
     """)
-    capture(connect, postgres, "vast", **{"errors.tolerance": "all", "skipped.operations": "none"})
+    capture(connect, postgres, "vast", **{"errors.tolerance": "all"})
     changes(klamm, "vast", 1)
-    postgres.sql("TRUNCATE vast")
     sink = {"topics": "vast.public.vast", "table.name.format": "kept", "pk.mode": "record_key"}
     connect.ask("PUT", "/connectors/kept/config", UNWRAPPED_UPSERTS | jdbc(postgres) | sink)
     skipped = ("KlammRecordsSkipped", "The source vast has skipped 1 record: the destination has refused them.")

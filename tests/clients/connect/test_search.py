@@ -96,7 +96,7 @@ class Pipe:
 
 @pytest.fixture
 def pipe(request, pair, server):
-    pipe = Pipe(request.node.name.removeprefix("test_").replace("_", "-"), pair, server)
+    pipe = Pipe(request.node.name.removeprefix("test_").replace("_", "-").replace("[", "-").rstrip("]"), pair, server)
     yield pipe
     pipe.connect.ask("DELETE", f"/connectors/{pipe.name}")
     pipe.front.close()
@@ -181,8 +181,9 @@ def test_a_repeated_batch_is_no_conflict(pipe):
 def test_a_data_stream_gets_a_repeated_record_once_and_those_of_a_new_topic_too(pipe):
     pipe.produce([(None, {"n": 1})], timestamp=1_700_000_000_000)
     pipe.start({"connector.class": AIVEN, "data.stream.enabled": True, "key.ignore": True})
-    first = {f"{pipe.name}+0+0": {"n": 1, "@timestamp": 1_700_000_000_000}}
-    assert pipe.written(1) == first
+    first = pipe.written(1)
+    assert [(name.rsplit("+", 1)[0], document) for name, document in first.items()] == [
+        (f"{pipe.name}+0+0", {"n": 1, "@timestamp": 1_700_000_000_000})]
     pipe.rewind()
     pipe.resume()
     assert pipe.written(1) == first
@@ -190,6 +191,28 @@ def test_a_data_stream_gets_a_repeated_record_once_and_those_of_a_new_topic_too(
     pipe.produce([(None, {"n": 2})])
     pipe.resume()
     assert sorted(document["n"] for document in pipe.written(1).values()) == [1, 2]
+
+
+def test_the_records_of_a_new_topic_replace_no_documents_of_the_same_offsets(pipe):
+    pipe.produce([(None, {"n": 1})])
+    pipe.start({"key.ignore": True})
+    pipe.written(1)
+    pipe.make_topic_again()
+    pipe.produce([(None, {"n": 2})])
+    pipe.resume()
+    assert sorted(document["n"] for document in pipe.written(1).values()) == [1, 2]
+
+
+@pytest.mark.parametrize("later", ["timestamp", "fraction"])
+def test_a_field_that_gets_another_type_than_its_mapping_stops_the_sink(pipe, later):
+    def row(value, **field):
+        return {"schema": {"type": "struct", "fields": [{"field": "v", **field}]}, "payload": {"v": value}}
+
+    rows = {"timestamp": row(10**15, type="int64", name="io.debezium.time.MicroTimestamp"), "fraction": row(0.5, type="double")}
+    pipe.produce([("a", row(10**9, type="int64")), ("a", rows[later])])
+    pipe.start(TYPED)
+    pipe.fails("the field v has another type than in the index's mapping")
+    assert pipe.server.documents(pipe.name) == {"a": {"v": 10**9}}
 
 
 def test_a_data_stream_needs_a_template_and_a_key_only_once(pipe):

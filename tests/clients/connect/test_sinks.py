@@ -137,10 +137,10 @@ def test_a_table_with_the_definition_of_its_source_takes_its_rows_and_follows_it
     events = [event("c", 5, **row), event("u", 5, **row | {"number": 71}), event("u", 5, **row | {"number": 72, "doc": UNAVAILABLE}),
               event("c", 6, **later), event("u", 7, **row | {"doc": UNAVAILABLE})]
     start(table, copier(sink, jdbc(postgres)), events)
-    start.wait(table, len(events))
+    start.wait(table, len(events) - 1)
     assert postgres.sql(f"SELECT id, number, twice, doc, pairs, fees::numeric[], size, n, code, dropped FROM {table} ORDER BY id") == [
         ["5", "72", "144", "[1]", '"a\\""=>NULL', "{1.50}", "s", "", "", "0"], ["6", "8", "16", "{}", "", "", "m", str(2**40), "abc", ""]]
-    start.connect.wait_for(table, trace=f'the table "{table}" may lack rows')
+    start.connect.wait_for(table, "FAILED", trace=f'the table "{table}" lacks its row')
 
 
 @pytest.mark.parametrize("sink", ["confluent", "debezium"])
@@ -148,17 +148,18 @@ def test_captured_tables_equal_their_sources_whatever_the_order_of_their_topics(
     parents, children = f"a_{sink}", f"b_{sink}"
     postgres.sql(f"""CREATE TABLE {parents} (id int PRIMARY KEY); CREATE TABLE {children}
         (id int PRIMARY KEY, parent int REFERENCES {parents} ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED)""")
-    start(children, {**copier(sink, jdbc(postgres)), "topics": f"{parents},{children}"}, [event("r", 1, parent=1)])
+    settings = {**copier(sink, jdbc(postgres)), "topics": f"{parents},{children}"}
+    start(children, settings, [event("r", 1, parent=1)])
     start.wait(children, 1)
     # The source has deleted this parent before the child's topic got its last record.
     events = [event("r", 1), event("d", 1), event("r", 2), event("t", 0), event("c", 1)]
     start.produce(parents, events)
+    if sink == "confluent":
+        start.connect.wait_for(children, "FAILED", trace=f"add {parents}@0:3 to klamm.stale.rows.accepted")
+        postgres.sql(f"SET session_replication_role = replica; DELETE FROM {parents}")
+        start(children, settings | {"klamm.stale.rows.accepted": f"{parents}@0:3"}, [])
     start.wait(children, 1 + len(events))
-    assert postgres.sql(f"TABLE {children}") == [["1", "1"]]
-    if sink == "debezium":
-        assert postgres.sql(f"TABLE {parents}") == [["1"]]
-    else:
-        start.connect.wait_for(children, trace=f"dropped a truncate event of {parents}")
+    assert (postgres.sql(f"TABLE {parents}"), postgres.sql(f"TABLE {children}")) == ([["1"]], [["1", "1"]])
 
 
 def test_a_column_is_altered_only_if_it_has_refused_a_row_and_the_task_would_stop(start, postgres):

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::ConnectError;
 use crate::data::Record;
 use crate::names::{ANY, ConfigFinding, NameRule};
+use crate::placeholder::PlaceholderHandling;
 use crate::settings::{RawConfig, Setting, Settings};
 
 /// The key in a source partition under which a signal is stored.
@@ -397,6 +398,20 @@ pub enum RetryHint {
     TooLargeAndReplaceable,
 }
 
+/// What a sink does when a captured table is emptied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TruncateHandling {
+    /// Its destination is no copy of the table, so the task goes on.
+    #[default]
+    NoCopy,
+    /// Its destination would keep the old rows, so the task stops.
+    Stops,
+    /// It empties its destination at a truncate event. That is right only if the topic has one partition.
+    Applies,
+    /// It stores a truncate event like any other change, for the readers of its destination.
+    Stores,
+}
+
 /// Writes to another system. Each value of this type is one task.
 pub trait Sink: Sized + Send + 'static {
     /// The name of the Java class that it replaces, or a name of its own.
@@ -408,6 +423,8 @@ pub trait Sink: Sized + Send + 'static {
     /// For the built-in sinks: whether it handles the times that transformations put into a map without a schema.
     /// Otherwise it gets their numbers.
     const TAKES_BARE_TIMES: bool = false;
+    /// For the built-in sinks: what happens to a record that lacks an unchanged large value.
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Passes;
 
     /// Finds problems that the tables of settings cannot express, such as an unsupported database, without contacting
     /// the other system. The settings are not validated yet, and may contain placeholders for secrets.
@@ -431,6 +448,17 @@ pub trait Sink: Sized + Send + 'static {
     /// For a sink without [`Sink::batching`]: how long records are gathered, from all partitions, before they are written.
     fn buffering(&self) -> BatchPolicy {
         BatchPolicy::AT_ONCE
+    }
+
+    /// How many records one write gets at most, if `max.poll.records` has this value or none. A sink that gathers the
+    /// records of several polls has a setting of its own for that.
+    fn write_records_max(&self, max_poll_records: Option<usize>) -> Option<usize> {
+        max_poll_records
+    }
+
+    /// For the built-in sinks: what happens when a captured table loses rows without delete records.
+    fn truncate_handling(&self) -> TruncateHandling {
+        TruncateHandling::NoCopy
     }
 
     /// For a sink that partitions records by arrival time: the name of the period that contains `now_us` (microseconds
@@ -560,6 +588,8 @@ pub type GenerationLookup<'a> = Pin<Box<dyn Future<Output = Result<Generations, 
 pub struct Generations {
     pub(crate) present: u64,
     pub(crate) records: Vec<u64>,
+    /// The [first id](Generations::first_id) of the topic that each record was read from.
+    pub(crate) topic_ids: Vec<Option<Uuid>>,
     /// The history that holds for the topic of the first record.
     pub(crate) history: Option<std::sync::Arc<klamm_client::key_generations::KeyGenerations>>,
 }
@@ -573,6 +603,11 @@ impl Generations {
     /// A generation whose log has the record at this index of the write.
     pub fn of_record(&self, at: usize) -> u64 {
         self.records.get(at).copied().unwrap_or(0)
+    }
+
+    /// The id of the topic that this record was read from. A topic that is created again repeats its offsets, but not this.
+    pub fn topic_id_of_record(&self, at: usize) -> Option<Uuid> {
+        self.topic_ids.get(at).copied().flatten()
     }
 
     /// The id that the topic of a batch had before it was switched to this cluster, in which it has `id`.

@@ -16,6 +16,7 @@ pub mod login;
 pub mod long_text;
 pub mod names;
 pub mod pattern;
+pub mod placeholder;
 pub mod plugins;
 mod rest;
 pub mod settings;

@@ -4,6 +4,7 @@
 //! value that its column cannot hold is refused here. Only times are cut to the unit of their column.
 
 use std::borrow::Cow;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use chrono::{DateTime, NaiveDate};
@@ -13,8 +14,11 @@ use klamm_formats::decimal;
 
 use super::types::{Column, Columns, Type};
 use crate::sinks::row::{
-    DAY_NS, LogicalValue, Row, float_text, inner, json_of, logical_text, unscaled, zoned_ns,
+    DAY_NS, LogicalValue, Row, SECOND_NS, float_text, inner, json_of, logical_text, unscaled, zoned_ns,
 };
+
+/// A `Time` ends before this hour, in both directions.
+const TIME_HOURS_MAX: i128 = 1000;
 
 /// What a column gets that has no value, is not Nullable, and has no DEFAULT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,17 +83,13 @@ pub(crate) fn write_row(
         })
     {
         return Err(format!(
-            "it has no value for the column {name}, which is not Nullable and has no DEFAULT; \
+            "it has no value for the column {name}, which is not Nullable; \
              clickhouseSettings=input_format_null_as_default=1 stores a zero instead"
         ));
     }
     write_list(b"{}", fields, out, |(name, data, column), out| {
         text(name, out);
         out.push(b':');
-        if data.value.is_null() && matches!(column.kind, Type::Array(_)) {
-            out.extend_from_slice(b"[]");
-            return Ok(());
-        }
         write(&column.kind, data.schema.as_deref(), &data.value, out)
             .map_err(|problem| format!("the field {name}: {problem}"))
     })?;
@@ -99,16 +99,7 @@ pub(crate) fn write_row(
 
 /// Whether a field goes into the line. Its column gets the DEFAULT otherwise.
 fn is_written(data: &Data, column: &Column) -> bool {
-    match column.kind {
-        _ if !data.value.is_null() => true,
-        Type::Nullable(_) => true,
-        // The source stored null in spite of its default. No array is Nullable, so the empty one stands for null.
-        Type::Array(_) => data
-            .schema
-            .as_ref()
-            .is_some_and(|schema| schema.default.is_some()),
-        _ => false,
-    }
+    !data.value.is_null() || column.kind.may_be_empty()
 }
 
 /// Whether a row is a deletion that ExtractNewRecordState has rewritten. It may have no values but those of its key.
@@ -273,6 +264,9 @@ fn write_list<T>(
 
 fn write(column: &Type, schema: Option<&Schema>, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
     match (column, value) {
+        // These types are never Nullable, and the server would store the column's DEFAULT for a null.
+        (Type::Array(_), Value::Null) => out.extend(b"[]"),
+        (Type::Map(..) | Type::Json, Value::Null) => out.extend(b"{}"),
         (_, Value::Null) if column.may_be_empty() => out.extend(b"null"),
         (_, Value::Null) => return Err("it has a null where the column is not Nullable".to_owned()),
         (Type::Variant { .. }, Value::Struct(_)) if is_union(schema) => {
@@ -303,6 +297,15 @@ fn write(column: &Type, schema: Option<&Schema>, value: &Value, out: &mut Vec<u8
         }
         (Type::Date(range), _) => text(&date(range, schema, value)?, out),
         (Type::Instant { digits, days }, _) => write_instant(*digits, days, schema, value, out)?,
+        (Type::Time { digits }, _) => text(&time(*digits, schema, value)?, out),
+        (Type::Enum(labels), _) => text(label(labels, value)?, out),
+        (Type::IpAddress { is_v6 }, _) => text(ip_address(*is_v6, value)?, out),
+        (Type::Unknown, _) => {
+            return Err(
+                "the sink does not know its column's type; fill that column from one of another type"
+                    .to_owned(),
+            );
+        }
         (Type::Uuid, Value::String(uuid)) if !uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-') => {
             return Err(format!("{:.60} is no UUID", &**uuid));
         }
@@ -448,6 +451,81 @@ fn date(range: &RangeInclusive<i64>, schema: Option<&Schema>, value: &Value) -> 
     };
     let (year, month, day) = klamm_formats::time::civil(within(range, days)?);
     Ok(format!("{year:04}-{month:02}-{day:02}"))
+}
+
+/// A time of day or a duration, cut to the digits of its column.
+fn time(digits: u32, schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+    let is_duration = schema.is_some_and(|schema| schema.is("io.debezium.time.MicroDuration"));
+    let ns = match (LogicalValue::from_value(schema, value), value) {
+        (Some(LogicalValue::Time(ns)), _) => ns,
+        (None, Value::Int(us)) if is_duration => i128::from(*us) * 1000,
+        (None, Value::String(text)) => {
+            clock_ns(text).ok_or_else(|| format!("{:.60} is no time of day", &**text))?
+        }
+        (None, Value::Int(_) | Value::Float(_)) => {
+            return Err("a number without a unit is no time of day".to_owned());
+        }
+        _ => return Err("it is no time of day".to_owned()),
+    };
+    let sign = if ns < 0 { "-" } else { "" };
+    let seconds = ns.abs() / SECOND_NS;
+    if seconds >= TIME_HOURS_MAX * 3600 {
+        return Err(format!("its column holds less than {TIME_HOURS_MAX} hours"));
+    }
+    let fraction = format!(".{:09}", ns.abs() % SECOND_NS);
+    let fraction = fraction[..=digits as usize].trim_end_matches('.');
+    Ok(format!(
+        "{sign}{:02}:{:02}:{:02}{fraction}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    ))
+}
+
+/// Reads `HOURS:MINUTES`, which may have a sign, seconds, and a fraction of those.
+fn clock_ns(text: &str) -> Option<i128> {
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    if !unsigned
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || b":.".contains(&byte))
+    {
+        return None;
+    }
+    let (hours, rest) = unsigned.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
+    let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+    let below_60 = |digits: &str| {
+        digits
+            .parse::<u8>()
+            .ok()
+            .filter(|number| *number < 60)
+            .map(i128::from)
+    };
+    let whole = i128::from(hours.parse::<u32>().ok()?) * 3600 + below_60(minutes)? * 60 + below_60(seconds)?;
+    let ns = seconds_as_ns(&format!("{whole}.{fraction}"))?;
+    Some(if text.starts_with('-') { -ns } else { ns })
+}
+
+/// The label that a value is, or whose number it is. The server would take 257 for 1, and `"1"` too.
+fn label<'a>(labels: &'a [(String, i64)], value: &Value) -> Result<&'a str, String> {
+    let found = labels.iter().find(|(label, number)| match value {
+        Value::String(text) => **text == **label,
+        Value::Int(given) => given == number,
+        _ => false,
+    });
+    let (label, _) = found.ok_or("it is not among its column's labels")?;
+    Ok(label)
+}
+
+fn ip_address(is_v6: bool, value: &Value) -> Result<&str, String> {
+    match value {
+        Value::String(text)
+            if is_v6 && text.parse::<IpAddr>().is_ok() || text.parse::<Ipv4Addr>().is_ok() =>
+        {
+            Ok(&**text)
+        }
+        _ => Err(format!("it is no IPv{} address", if is_v6 { 6 } else { 4 })),
+    }
 }
 
 /// Converts seconds with a fraction, such as `1.5`, to nanoseconds. `None` without a point, or with an
@@ -612,7 +690,19 @@ mod tests {
             ("String", json!(1), Some("\"1\"")),
             ("String", json!(null), None),
             ("String\tDEFAULT", json!(null), Some("")),
-            ("Array(Int8)", json!(null), Some("")),
+            ("Array(Int8)\tDEFAULT", json!(null), Some("[]")),
+            ("Time", json!("13:45:30.9"), Some("\"13:45:30\"")),
+            ("Time64(2)", json!("-100:05"), Some("\"-100:05:00.00\"")),
+            ("Time", json!("1000:00:00"), None),
+            ("Time", json!("12:60:00"), None),
+            ("Time", json!(49_530_000), None),
+            ("Enum8(\\'a\\' = 1)", json!(1), Some("\"a\"")),
+            ("Enum8(\\'a\\' = 1)", json!(257), None),
+            ("BFloat16", json!(1e300), None),
+            ("IPv4", json!("::1"), None),
+            ("IPv6", json!("::1"), Some("\"::1\"")),
+            ("Ring", json!([[1, 2]]), Some("[[1.0,2.0]]")),
+            ("IntervalDay", json!(1), None),
             ("Array(Int8)", json!([null]), None),
             ("Variant(Int8, String)", json!("007"), Some(r#""\u003007""#)),
             ("Variant(Int8, String)", json!(""), None),
@@ -737,7 +827,12 @@ mod tests {
         for (column, schema, value, expected) in [
             ("DateTime", at(), Value::Int(1500), &b"1"[..]),
             ("Nullable(DateTime64(6))", at(), Value::Int(-1500), b"-1500000"),
-            ("Int64", at(), Value::Int(1500), b"1500"),
+            (
+                "Time64(3)",
+                Schema::logical(Kind::Int32, logical::TIME),
+                Value::Int(1500),
+                b"\"00:00:01.500\"",
+            ),
             ("Decimal(10, 3)", Schema::decimal(2), price(), b"19.990"),
             ("Float64", Schema::decimal(2), price(), b"19.99"),
             (

@@ -9,10 +9,8 @@ use super::change_events::{IS_DELETED, VERSION};
 use super::column::{self, flattened};
 use super::named;
 use super::types::{Columns, ServerFeatures, Type};
-use crate::sinks::evolution::{
-    NumberType, is_misread_as_boolean, is_misread_as_number, rounds_as_float, rounds_as_time,
-};
-use crate::sinks::row::{DAY_NS, Row, samples};
+use crate::sinks::evolution::NumberType;
+use crate::sinks::row::{Row, samples};
 
 /// The digits of the decimal columns that the sink defines.
 const PRECISION: usize = 38;
@@ -215,27 +213,6 @@ fn nullable(written: &str) -> String {
     match written.strip_prefix("LowCardinality(") {
         Some(rest) => format!("LowCardinality(Nullable({rest})"),
         None => format!("Nullable({written})"),
-    }
-}
-
-/// Whether a column would take a text for a number or a boolean, and so change it.
-pub(crate) fn misreads(kind: &Type, data: &Data) -> bool {
-    match kind {
-        Type::Nullable(kind) => misreads(kind, data),
-        Type::Int { .. } | Type::Decimal { .. } | Type::Float { .. } => is_misread_as_number(data),
-        Type::Bool => is_misread_as_boolean(data),
-        _ => false,
-    }
-}
-
-/// Whether a column takes a value, but keeps fewer of its digits.
-pub(crate) fn rounds(kind: &Type, data: &Data) -> bool {
-    match kind {
-        Type::Nullable(kind) => rounds(kind, data),
-        Type::Float { is_double } => rounds_as_float(*is_double, data),
-        Type::Date(_) => rounds_as_time(DAY_NS, data),
-        Type::Instant { digits, .. } => rounds_as_time(10_i128.pow(9 - digits), data),
-        _ => false,
     }
 }
 

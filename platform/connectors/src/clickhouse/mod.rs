@@ -22,10 +22,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, BatchPolicy, RetryHint, Sink, SinkTask};
+use klamm_connect_runtime::connector::{Batch, BatchPolicy, RetryHint, Sink, SinkTask, TruncateHandling};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::http::{Client, escaped, host_port_text};
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 use klamm_connect_runtime::tls::encrypted;
 use klamm_protocol::CollectMap;
@@ -38,8 +39,8 @@ use self::definition::TableKind;
 use self::errors::ServerError;
 use self::rows::TableRows;
 use self::types::{Columns, ServerFeatures};
-use crate::sinks::evolution;
-use crate::sinks::evolution::WideningFailure;
+use crate::jdbc::TableName as ParsedName;
+use crate::sinks::evolution::{self, ColumnCheck, WideningFailure};
 use crate::sinks::record_origin::RecordOrigin;
 use crate::sinks::row::Row;
 use crate::sinks::standalone::StandaloneTask;
@@ -113,6 +114,8 @@ pub(crate) struct ClickHouse {
     reads_events: bool,
     once: bool,
     buffer: BatchPolicy,
+    /// Whether `bufferCount` sets the size of inserts.
+    has_buffer_count: bool,
 }
 
 impl Sink for ClickHouse {
@@ -120,6 +123,7 @@ impl Sink for ClickHouse {
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
     const TAKES_BARE_TIMES: bool = true;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let review = |name| {
@@ -131,10 +135,11 @@ impl Sink for ClickHouse {
                 )),
             })
         };
-        ["topic2TableMap", "clickhouseSettings"]
-            .into_iter()
-            .filter_map(review)
-            .collect()
+        // With a split, the map has the second parts of the topics' names.
+        let unread = crate::sinks::review_topics(raw_config, "topic2TableMap")
+            .filter(|_| !raw_config.contains_key("dbTopicSplitChar"));
+        let map = review("topic2TableMap").or(unread);
+        map.into_iter().chain(review("clickhouseSettings")).collect()
     }
 
     async fn start(settings: &Settings) -> Result<ClickHouse, ConnectError> {
@@ -177,6 +182,7 @@ impl Sink for ClickHouse {
             reads_events: settings.flag("debeziumCDCEnabled"),
             once: settings.flag("exactlyOnce"),
             buffer: buffer(settings),
+            has_buffer_count: settings.count("bufferCount") > 0,
         };
         sink.detect_features().await?;
         Ok(sink)
@@ -192,6 +198,19 @@ impl Sink for ClickHouse {
 
     fn buffering(&self) -> BatchPolicy {
         self.buffer
+    }
+
+    fn write_records_max(&self, max_poll_records: Option<usize>) -> Option<usize> {
+        max_poll_records.filter(|_| !self.has_buffer_count)
+    }
+
+    /// As in the Java connector, a sink that creates no tables deletes no rows.
+    fn truncate_handling(&self) -> TruncateHandling {
+        if self.reads_events && self.creates {
+            TruncateHandling::Applies
+        } else {
+            TruncateHandling::Stops
+        }
     }
 
     fn retry_hint(&self) -> RetryHint {
@@ -219,10 +238,12 @@ impl Sink for ClickHouse {
                 .separator
                 .as_deref()
                 .and_then(|separator| split_topic(topic, separator));
-            let [database, topic] = parts.unwrap_or([&self.default_database, topic]);
-            self.database = database.to_owned();
+            self.database = parts
+                .map_or(self.default_database.as_str(), |[database, _]| database)
+                .to_owned();
+            let topic = parts.map_or(topic, |[_, table]| table);
             let origin = RecordOrigin::of(records, task.capture_connector().as_deref());
-            let table = self.tables.get(topic).map_or(topic, String::as_str).to_owned();
+            let table = self.table_of(topic).await?;
             let written = self
                 .write_table(task, &table, records, origin, token.as_deref())
                 .await;
@@ -239,6 +260,29 @@ impl Sink for ClickHouse {
 }
 
 impl ClickHouse {
+    /// The table of a topic. If `topic2TableMap` gives it another database, that becomes the present one.
+    ///
+    /// Tables with a dot in their name are common, as topics have one. So `A.B` names a database only if there is one, and no
+    /// table of the whole name.
+    async fn table_of(&mut self, topic: &str) -> Result<String, ConnectError> {
+        let Some(mapped) = self.tables.get(topic).cloned() else {
+            return Ok(topic.to_owned());
+        };
+        let ParsedName { schema, name } = ParsedName::parse(&mapped, None);
+        let Some(database) = schema else { return Ok(name) };
+        let is_plain = format!("{database}.{name}") == mapped;
+        if is_plain && (self.columns(&mapped).await?.is_some() || !self.has_database(&database).await?) {
+            return Ok(mapped);
+        }
+        self.database = database;
+        Ok(name)
+    }
+
+    async fn has_database(&mut self, name: &str) -> Result<bool, ConnectError> {
+        let known = self.query("SELECT name FROM system.databases").await?;
+        Ok(known.lines().any(|known| types::unescaped(known) == name))
+    }
+
     /// Inserts the values of records into a table, which is created or extended first if the settings allow
     /// it. `token` is the insert's deduplication token.
     async fn write_table(
@@ -260,26 +304,19 @@ impl ClickHouse {
             self.insert_rows(task, table, &rows, origin, token).await?;
         }
         match rows.truncation {
-            Some(version) => self.truncate(task, table, version).await,
+            Some(version) => self.truncate(table, version).await,
             None => Ok(()),
         }
     }
 
-    /// Deletes the rows from before a truncate event. As in the Java connector, a sink that creates no tables deletes none.
-    async fn truncate(
-        &mut self,
-        task: &mut dyn SinkTask,
-        table: &str,
-        version: i64,
-    ) -> Result<(), ConnectError> {
+    /// Deletes the rows from before a truncate event.
+    async fn truncate(&mut self, table: &str, version: i64) -> Result<(), ConnectError> {
         let deletion = format!(
             "ALTER TABLE {} DELETE WHERE {} < {version}",
             named(table),
             change_events::VERSION
         );
-        if !self.creates {
-            task.warn_of_difference(&format!("the source of {table} was emptied. Run {deletion}"));
-        } else if self.columns(table).await?.is_some() {
+        if self.columns(table).await?.is_some() {
             self.query(&deletion).await?;
         }
         Ok(())
@@ -295,17 +332,27 @@ impl ClickHouse {
     ) -> Result<(), ConnectError> {
         let follows_source = (self.evolves || self.widens) && origin != RecordOrigin::Application;
         let mut columns = self.find_or_create(table, rows, origin).await?;
+        let check = ColumnCheck {
+            origin,
+            manages_tables: self.creates || self.evolves,
+        };
+        check.run(task, table, rows.profiled_fields(&columns))?;
         if follows_source {
-            let misread = rows.rows.iter().flatten().find(|(name, data)| {
-                matches!(columns.get(name), Some(Some(column)) if definition::misreads(&column.kind, data))
-            });
-            if let Some((name, _)) = misread {
-                return Err(evolution::misreading(task, table, name));
-            }
             self.check_sorting_key(table, &columns, rows).await?;
         }
+        let is_captured = origin != RecordOrigin::Application;
         if self.evolves {
             columns = self.add_columns(table, columns, &rows.rows).await?;
+        } else if self.creates
+            && is_captured
+            && let Some((name, _)) = definition::additions(self.server, &columns, &rows.rows).first()
+        {
+            return Err(ConnectError::Record(format!(
+                "the column {name} of {table} does not exist; auto.evolve=true adds it"
+            )));
+        }
+        if is_captured {
+            rows.ignore_defaults_for_nulls(&mut columns);
         }
         let name = TableName::new(&self.database, table);
         if self.once
@@ -332,6 +379,7 @@ impl ClickHouse {
                     return Err(evolution::refusal(task, reason, &remedies));
                 }
                 columns = self.columns(table).await?.ok_or_else(|| not_on_replica(table))?;
+                rows.ignore_defaults_for_nulls(&mut columns);
                 if !self.widenings(&columns, rows, missing).is_empty() {
                     return Err(not_on_replica(table));
                 }
@@ -340,14 +388,6 @@ impl ClickHouse {
             body => body,
         };
         let body = body.map_err(ConnectError::Record)?;
-        if follows_source {
-            let rounded = rows.rows.iter().flatten().filter(|(name, data)| {
-                matches!(columns.get(name), Some(Some(column)) if definition::rounds(&column.kind, data))
-            });
-            for name in BTreeSet::from_iter(rounded.map(|(name, _)| name)) {
-                task.warn_of_difference(&evolution::rounding_warning(table, name));
-            }
-        }
         // The server skips a field in silence if the insert does not name its column, and that is EPHEMERAL or has not
         // reached this replica yet.
         let names = if self.server.fills_defaults() {

@@ -9,6 +9,7 @@ use klamm_connect_runtime::data::{Data, Record, Value};
 use super::change_events::{ChangeEvent, column_of};
 use super::column::{self, MissingValues};
 use super::types::{Column, Columns};
+use crate::sinks::evolution::ColumnProfile;
 use crate::sinks::row::{Row, row_of};
 
 #[derive(Default)]
@@ -118,6 +119,32 @@ impl TableRows {
                 .any(|row| !row.iter().any(|(field, _)| fills(field, name)))
         };
         needed.map(|(name, _)| name.as_str()).filter(is_lacking).collect()
+    }
+
+    /// The fields whose columns hold numbers, flags or times.
+    pub(crate) fn profiled_fields<'a>(
+        &'a self,
+        columns: &'a Columns,
+    ) -> impl Iterator<Item = (&'a str, &'a Data, ColumnProfile)> {
+        let fields = self.rows.iter().flatten();
+        fields.filter_map(|(name, data)| {
+            Some((name.as_str(), data, columns.get(name)?.as_ref()?.kind.profile()?))
+        })
+    }
+
+    /// Marks the columns in which a row has null as having no DEFAULT. A captured null is a value, which no default may replace.
+    pub(crate) fn ignore_defaults_for_nulls(&self, columns: &mut Columns) {
+        let rows = self.with_deletions().filter(|(_, is_deletion)| !is_deletion);
+        for (name, _) in rows
+            .flat_map(|(row, _)| row)
+            .filter(|(_, data)| data.value.is_null())
+        {
+            if let Some(Some(column)) = columns.get_mut(name)
+                && !column.kind.may_be_empty()
+            {
+                column.has_default = false;
+            }
+        }
     }
 
     /// Each row, and whether it is a deletion. Such a row may have no values but those of its key.

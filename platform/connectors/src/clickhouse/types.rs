@@ -6,7 +6,11 @@ use std::ops::RangeInclusive;
 use klamm_connect_runtime::data::{Data, Kind, Schema, Value, logical};
 use klamm_protocol::CollectMap;
 
-/// Types that are nested more deeply are left to the server.
+use crate::sinks::evolution::ColumnProfile;
+use crate::sinks::row::DAY_NS;
+use crate::sinks::type_family::TypeFamily;
+
+/// Types that are nested more deeply count as unknown.
 const DEPTH_MAX: usize = 32;
 
 /// The columns of a table by name; `None` for those that the server computes.
@@ -36,6 +40,23 @@ impl Type {
             Type::Nullable(_) | Type::Array(_) | Type::Map(..) | Type::Json | Type::Variant { .. }
         )
     }
+
+    /// `None` for a type whose values are neither numbers, flags nor times.
+    pub(crate) fn profile(&self) -> Option<ColumnProfile> {
+        Some(match self {
+            Type::Nullable(inner) | Type::Array(inner) => inner.profile()?,
+            Type::Bool => ColumnProfile::exact(TypeFamily::Boolean),
+            Type::Int { bytes: ..=2, .. } => ColumnProfile::exact(TypeFamily::SmallInteger),
+            Type::Int { .. } | Type::Decimal { .. } => ColumnProfile::exact(TypeFamily::Number),
+            Type::Float { is_double } => ColumnProfile::float(*is_double),
+            Type::Date(_) => ColumnProfile::time(TypeFamily::Timestamp, DAY_NS),
+            Type::Instant { digits, .. } => {
+                ColumnProfile::time(TypeFamily::Timestamp, 10_i128.pow(9 - digits))
+            }
+            Type::Time { digits } => ColumnProfile::time(TypeFamily::TimeOfDay, 10_i128.pow(9 - digits)),
+            _ => return None,
+        })
+    }
 }
 
 /// A type, without the parts that only affect storage. Ranges are days since 1970.
@@ -61,6 +82,15 @@ pub(crate) enum Type {
         digits: u32,
         days: RangeInclusive<i64>,
     },
+    /// `Time`, with no digits after the point, and `Time64`.
+    Time {
+        digits: u32,
+    },
+    /// Its labels, each with its number.
+    Enum(Vec<(String, i64)>),
+    IpAddress {
+        is_v6: bool,
+    },
     Array(Box<Type>),
     Map(Box<Type>, Box<Type>),
     /// Elements without a name have an empty one.
@@ -73,8 +103,8 @@ pub(crate) enum Type {
     Variant {
         has_text: bool,
     },
-    /// The server reads or refuses the value's JSON.
-    Other,
+    /// It takes no value from the sink, since the server might change one without an error.
+    Unknown,
 }
 
 /// The features of a server's types, which depend on its version.
@@ -164,17 +194,20 @@ impl ServerFeatures {
             .strip_prefix("Int")
             .and_then(|bits| bits.parse::<usize>().ok());
         match (name, &arguments[..], bits) {
-            _ if depth > DEPTH_MAX => Type::Other,
+            _ if depth > DEPTH_MAX => Type::Unknown,
             (_, _, Some(bits)) => Type::Int {
                 bytes: bits / 8,
                 is_signed: !name.starts_with('U'),
             },
             ("Nullable", [one], _) => Type::Nullable(inner(one).into()),
             ("LowCardinality", [one], _) | ("SimpleAggregateFunction", [_, one], _) => inner(one),
-            ("Float32" | "Float64", ..) => Type::Float {
+            // BFloat16 has the range of Float32.
+            ("BFloat16" | "Float32" | "Float64", ..) => Type::Float {
                 is_double: name == "Float64",
             },
-            ("Decimal", [_, scale], _) => scale.parse().map_or(Type::Other, |scale| Type::Decimal { scale }),
+            ("Decimal", [_, scale], _) => scale
+                .parse()
+                .map_or(Type::Unknown, |scale| Type::Decimal { scale }),
             ("Bool", ..) => Type::Bool,
             ("String" | "FixedString", ..) => Type::Text,
             ("UUID", ..) => Type::Uuid,
@@ -194,6 +227,21 @@ impl ServerFeatures {
                 digits: digits.parse().unwrap_or(3).min(9),
                 days: long,
             },
+            ("Time", ..) => Type::Time { digits: 0 },
+            ("Time64", [digits], _) => Type::Time {
+                digits: digits.parse().unwrap_or(3).min(9),
+            },
+            ("Enum8" | "Enum16", ..) => {
+                let labels = arguments.iter().map(|member| enum_member(member));
+                labels.collect::<Option<_>>().map_or(Type::Unknown, Type::Enum)
+            }
+            ("IPv4" | "IPv6", ..) => Type::IpAddress {
+                is_v6: name == "IPv6",
+            },
+            ("Point", ..) => inner("Tuple(Float64, Float64)"),
+            ("Ring" | "LineString", ..) => inner("Array(Point)"),
+            ("Polygon" | "MultiLineString", ..) => inner("Array(Ring)"),
+            ("MultiPolygon", ..) => inner("Array(Polygon)"),
             ("Array", [one], _) => Type::Array(inner(one).into()),
             ("Map", [keys, values], _) => Type::Map(inner(keys).into(), inner(values).into()),
             ("Tuple", ..) => tuple(),
@@ -202,7 +250,7 @@ impl ServerFeatures {
             ("Variant" | "Dynamic", ..) => Type::Variant {
                 has_text: arguments.iter().any(|member| inner(member) == Type::Text),
             },
-            _ => Type::Other,
+            _ => Type::Unknown,
         }
     }
 
@@ -307,6 +355,13 @@ fn split(arguments: &str) -> Vec<&str> {
         .collect()
 }
 
+/// Reads `'LABEL' = NUMBER`.
+fn enum_member(member: &str) -> Option<(String, i64)> {
+    let (label, number) = member.rsplit_once('=')?;
+    let label = label.trim().strip_prefix('\'')?.strip_suffix('\'')?;
+    Some((unescaped(label), number.trim().parse().ok()?))
+}
+
 /// The name and the type of a tuple's element.
 fn named(element: &str) -> (String, &str) {
     let mut is_outside = outside();
@@ -334,7 +389,10 @@ mod tests {
                     is_signed: true,
                 },
             ),
-            ("b".to_owned(), Type::Array(Type::Other.into())),
+            (
+                "b".to_owned(),
+                Type::Array(Type::Enum(vec![("a,)".to_owned(), 1)]).into()),
+            ),
         ];
         let tuple = Type::Tuple {
             elements,

@@ -9,6 +9,7 @@ use chrono::DateTime;
 use klamm_connect_runtime::connector::{Batch, Sink};
 use klamm_connect_runtime::data::{Kind, Record, Schema, Value, logical, time_schema};
 use klamm_connect_runtime::names::NameRule;
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{Setting, Settings, Type};
 use klamm_connect_runtime::{ConnectError, java_text};
 
@@ -30,6 +31,7 @@ impl Sink for FileSink {
     )];
     const NAMES: &'static [NameRule] = &[];
     const TAKES_BARE_TIMES: bool = true;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     async fn start(settings: &Settings) -> Result<FileSink, ConnectError> {
         let name = settings.text("file").to_owned();

@@ -54,6 +54,9 @@ const SETTINGS: &[Setting] = &[
 /// The programs that may still be started in this process, for all connectors.
 static PROCESS_PERMITS: Semaphore = Semaphore::const_new(100);
 
+/// Kafka's default of `max.poll.records`. A program has to answer each `put` within its time limit.
+const PUT_RECORDS_MAX: usize = 500;
+
 /// The version of the messages.
 const VERSION: u32 = 1;
 
@@ -259,6 +262,10 @@ impl Sink for ProgramSink {
 
     fn batching(&self) -> Option<BatchPolicy> {
         self.batching
+    }
+
+    fn write_records_max(&self, max_poll_records: Option<usize>) -> Option<usize> {
+        max_poll_records.or(Some(PUT_RECORDS_MAX))
     }
 
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {

@@ -1,5 +1,6 @@
 //! Turns a record into commands, with the keys and members that the Java connector gives it. Pure.
 
+use klamm_connect_runtime::connector::TruncateHandling;
 use klamm_connect_runtime::data::{Data, Record, Schema, Value};
 use klamm_connect_runtime::settings::Settings;
 
@@ -31,6 +32,14 @@ impl RedisType {
     /// Whether each record has a key of its own. In the other types, all records of a topic share one.
     fn has_own_key(self) -> bool {
         matches!(self, RedisType::Text | RedisType::Hash | RedisType::Json)
+    }
+
+    /// A stream, a list and a time series are logs of their records.
+    pub(crate) fn truncate_handling(self) -> TruncateHandling {
+        match self {
+            RedisType::Stream | RedisType::List | RedisType::TimeSeries => TruncateHandling::NoCopy,
+            _ => TruncateHandling::Stops,
+        }
     }
 
     /// Whether the server's error is about one record, and it would take others.

@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, BatchPolicy, Sink};
+use klamm_connect_runtime::connector::{Batch, BatchPolicy, Sink, TruncateHandling};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::http::host_port_text;
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 use klamm_connect_runtime::tls::{ClientIdentity, TcpDialer, Tls, encrypted};
 use klamm_security::tls::ServerCheck;
@@ -43,6 +44,7 @@ impl Sink for Redis {
     const CLASS: &'static str = "com.redis.kafka.connect.RedisSinkConnector";
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         crate::sinks::review_value(raw_config, "redis.uri", Address::of_uri)
@@ -126,6 +128,10 @@ impl Sink for Redis {
         self.0.logs.is_some().then_some(short)
     }
 
+    fn truncate_handling(&self) -> TruncateHandling {
+        self.0.layout.redis_type.truncate_handling()
+    }
+
     fn status_warning(&self) -> Option<String> {
         self.0.servers.warning()
     }
@@ -142,6 +148,7 @@ impl Sink for RedisCache {
     const CLASS: &'static str = "com.github.jcustenborder.kafka.connect.redis.RedisSinkConnector";
     const SETTINGS: &'static [Setting] = settings::CACHE_SETTINGS;
     const NAMES: &'static [NameRule] = settings::CACHE_NAMES;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     async fn start(settings: &Settings) -> Result<RedisCache, ConnectError> {
         let dial: Arc<dyn Dial> = if settings.flag("redis.ssl.enabled") {
@@ -177,6 +184,10 @@ impl Sink for RedisCache {
             is_atomic: false,
             replica_wait: ReplicaWait::AllConnected,
         }))
+    }
+
+    fn truncate_handling(&self) -> TruncateHandling {
+        self.0.layout.redis_type.truncate_handling()
     }
 
     fn status_warning(&self) -> Option<String> {

@@ -15,10 +15,11 @@ mod record_time;
 mod settings;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, BatchPolicy, RetryHint, Sink, SinkTask};
+use klamm_connect_runtime::connector::{Batch, BatchPolicy, RetryHint, Sink, SinkTask, TruncateHandling};
 use klamm_connect_runtime::convert::json::JsonConverter;
 use klamm_connect_runtime::data::{Data, Record, Value};
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 use klamm_object_store::Endpoint;
 use object_store::path::Path;
@@ -42,6 +43,7 @@ impl Sink for S3 {
     const CLASS: &'static str = "io.confluent.connect.s3.S3SinkConnector";
     const SETTINGS: &'static [Setting] = settings::SINK;
     const NAMES: &'static [NameRule] = settings::NAMES;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let zone = crate::sinks::review_value(raw_config, "timezone", |name| {
@@ -88,6 +90,15 @@ impl Sink for S3 {
 
     fn batching(&self) -> Option<BatchPolicy> {
         Some(self.batching)
+    }
+
+    /// `flush.size` is the size of an object.
+    fn write_records_max(&self, _: Option<usize>) -> Option<usize> {
+        None
+    }
+
+    fn truncate_handling(&self) -> TruncateHandling {
+        TruncateHandling::Stores
     }
 
     fn retry_hint(&self) -> RetryHint {

@@ -74,6 +74,9 @@ impl<'a> DocumentWriter<'a> {
     }
 
     fn value(&mut self, schema: Option<&Schema>, value: &Value) -> Result<(), String> {
+        if let Some(schema) = schema {
+            self.mapping.check(&self.path, schema, value)?;
+        }
         if let Some(json) = schema.and_then(|schema| self.logical(schema, value)) {
             self.out.extend(json.bytes());
             return Ok(());

@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
 use super::cluster::SearchCluster;
-use super::mapping::{Mapping, mapping_of};
+use super::mapping::{Mapping, OWN_MARK, mapping_of};
 use super::options::{DataStream, SearchOptions};
 use super::responses::{exists_already, refusal};
 
@@ -69,7 +69,8 @@ impl IndexCache {
             }
         };
         // The index is created without a mapping, so that a template of the user's wins.
-        if let Some(own) = own.filter(|_| mapping.is_empty) {
+        if let Some(mut own) = own.filter(|_| mapping.is_empty) {
+            own["_meta"] = json!({OWN_MARK: true});
             match cluster
                 .request(Method::PUT, &format!("/{}/_mapping", escaped(name)), Some(&own))
                 .await?

@@ -1,9 +1,10 @@
 //! Mappings: the one that a schema asks for, and the forms that an index's own mapping asks of values. Pure.
 //!
 //! The Java connectors write dates and times as plain numbers, and most of them are mapped as `long` in their indices.
-//! Such a field would refuse a date as text, so it keeps getting numbers.
+//! Such a field would refuse a date as text, so it keeps getting numbers. In a mapping that the sink has made, such a field
+//! means that the source has had a number there before a migration, so the sink marks its mappings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_connect_runtime::data::{Kind, Schema, Value, logical};
 use serde_json::{Map, Value as Json, json};
@@ -13,6 +14,9 @@ use crate::sinks::row::LogicalValue;
 /// Debezium's timestamps that are text already.
 pub(crate) const TEXT_TIMESTAMPS: [&str; 2] =
     ["io.debezium.time.ZonedTimestamp", "io.debezium.time.IsoTimestamp"];
+
+/// The member of a mapping's `_meta` that marks it as the sink's.
+pub(crate) const OWN_MARK: &str = "klamm_from_schema";
 
 /// The form in which a field takes a date, a time or a decimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +38,11 @@ pub(crate) enum FieldFormat {
 pub(crate) struct Mapping {
     /// By the field's path, with dots.
     forms: BTreeMap<String, FieldFormat>,
+    /// The paths of the fields for whole numbers.
+    integers: BTreeSet<String>,
     is_hidden: bool,
+    /// Whether it has [`OWN_MARK`].
+    is_own: bool,
     /// Whether the index has no field mappings, not even from a template.
     pub is_empty: bool,
 }
@@ -59,6 +67,7 @@ impl Mapping {
         let mappings = newest.map_or(&Json::Null, |(_, index)| &index["mappings"]);
         let mut mapping = Mapping {
             is_empty: mappings.as_object().is_some_and(Map::is_empty),
+            is_own: mappings["_meta"][OWN_MARK] == true,
             ..Mapping::default()
         };
         mapping.read("", mappings);
@@ -68,7 +77,11 @@ impl Mapping {
     fn read(&mut self, prefix: &str, object: &Json) {
         for (name, field) in object["properties"].as_object().into_iter().flatten() {
             let format = field["format"].as_str().unwrap_or("date_optional_time");
-            let form = match field["type"].as_str().unwrap_or("object") {
+            let kind = field["type"].as_str().unwrap_or("object");
+            if ["byte", "short", "integer", "long"].contains(&kind) {
+                self.integers.insert(format!("{prefix}{name}"));
+            }
+            let form = match kind {
                 "object" | "nested" => FieldFormat::Object,
                 "date" | "date_nanos" if format.contains("date_optional_time") => FieldFormat::Date,
                 "date" | "date_nanos" if format.contains("epoch_millis") => FieldFormat::Epoch(1_000_000),
@@ -83,6 +96,33 @@ impl Mapping {
                 self.read(&format!("{prefix}{name}."), field);
             }
         }
+    }
+
+    /// Checks a value against a mapping that the sink has made from an earlier schema. The server would take a time as its
+    /// number, and cut a fraction off.
+    ///
+    /// # Errors
+    /// The field and the remedy.
+    pub(crate) fn check(&self, path: &str, schema: &Schema, value: &Value) -> Result<(), String> {
+        if !self.is_own || schema.name.is_none() && !matches!(value, Value::Float(_)) {
+            return Ok(());
+        }
+        let fits = match (LogicalValue::from_value(Some(schema), value), value) {
+            (Some(LogicalValue::Decimal(digits)), _) => {
+                let fraction = digits.split_once('.').map_or("", |(_, fraction)| fraction);
+                fraction.bytes().all(|digit| digit == b'0') || !self.integers.contains(path)
+            }
+            (Some(_), _) => self.form(path) != FieldFormat::Number,
+            (None, Value::Float(number)) => number.fract() == 0.0 || !self.integers.contains(path),
+            (None, _) => true,
+        };
+        if fits {
+            return Ok(());
+        }
+        Err(format!(
+            "the field {path} has another type than in the index's mapping, which cannot follow its source. Delete the \
+             index, restart the task, and send the source execute-snapshot"
+        ))
     }
 
     pub(crate) fn form(&self, path: &str) -> FieldFormat {

@@ -20,21 +20,22 @@ use std::time::Duration;
 
 use axum::http::Method;
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, BatchPolicy, Generations, Sink, SinkTask};
+use klamm_connect_runtime::connector::{Batch, BatchPolicy, Generations, Sink, SinkTask, TruncateHandling};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::http::escaped;
 use klamm_connect_runtime::names::ConfigFinding;
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 
 use self::cluster::SearchCluster;
 use self::document::{DocumentWriter, MapFormat};
 use self::indices::{IndexCache, IndexSpec};
-use self::operation::{Action, Operation};
+use self::operation::{Action, Operation, RecordLog};
 use self::options::{Behavior, IdStrategy, RecordFault, SearchOptions, Tombstones};
 use self::queue::{BulkProgress, BulkQueue, Request, RequestSizeLimit};
 use self::responses::{BulkResponse, ItemOutcome};
-use crate::sinks::review_value;
 use crate::sinks::standalone::StandaloneTask;
+use crate::sinks::{review_topics, review_value};
 
 /// The size of a request for Aiven's class, which has no setting for it.
 const REQUEST_BYTES: usize = 5 << 20;
@@ -63,12 +64,16 @@ pub(crate) struct Search {
 impl Sink for Search {
     const CLASS: &'static str = "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector";
     const SETTINGS: &'static [Setting] = settings::COMMON;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::Rejects;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
-        let lists = options::NAME_LISTS
-            .map(|name| review_value(raw_config, name, |list| options::names_of(name, list)));
+        let lists = options::NAME_LISTS.map(|name| {
+            review_value(raw_config, name, |list| options::names_of(name, list))
+                .or_else(|| review_topics(raw_config, name))
+        });
+        let topics = ["topic.key.ignore", "topic.schema.ignore"].map(|name| review_topics(raw_config, name));
         let url = review_value(raw_config, "connection.url", cluster::urls);
-        lists.into_iter().flatten().chain(url).collect()
+        lists.into_iter().chain(topics).flatten().chain(url).collect()
     }
 
     async fn start(settings: &Settings) -> Result<Search, ConnectError> {
@@ -97,6 +102,10 @@ impl Sink for Search {
 
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         self.put_for(&mut StandaloneTask, records, batch).await
+    }
+
+    fn truncate_handling(&self) -> TruncateHandling {
+        TruncateHandling::Stops
     }
 
     fn ignores_tombstones(&self) -> bool {
@@ -170,7 +179,11 @@ impl Search {
         let mut documents = DocumentWriter::new(&mapping, maps);
         let (mut operations, mut faults) = (Vec::new(), Vec::<(usize, RecordFault)>::new());
         for (at, record) in records.iter().enumerate() {
-            match Operation::from_record(record, generations.of_record(at), options, &mut documents) {
+            let log = RecordLog {
+                topic_id: generations.topic_id_of_record(at),
+                generation: generations.of_record(at),
+            };
+            match Operation::from_record(record, log, options, &mut documents) {
                 Ok(operation) => operations.extend(operation.map(|operation| (at, operation))),
                 Err(fault) => faults.push((at, fault)),
             }

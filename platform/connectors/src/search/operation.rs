@@ -6,6 +6,7 @@ use klamm_connect_runtime::connector::topic_in_generation;
 use klamm_connect_runtime::convert::json::text;
 use klamm_connect_runtime::data::{Record, Value};
 use klamm_formats::json::number::is_fraction;
+use klamm_protocol::Uuid;
 use serde_json::Value as Json;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -38,12 +39,19 @@ pub(crate) enum Version {
     External(i64),
 }
 
+/// The log in which a record has its offset. A topic that is created again repeats offsets, and so does one after a failover.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RecordLog {
+    pub topic_id: Option<Uuid>,
+    pub generation: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Operation {
     pub action: Action,
     pub id: Option<String>,
-    /// The id to take if a data stream has another document under `id`: one from an earlier topic of the same name, or
-    /// from one that a router has given that name. It has a checksum of the document, so a conflict means a repetition.
+    /// The id to take if a data stream has another document under `id`, as when a log was truncated, or the brokers
+    /// give topics no ids. It has a checksum of the document, so a conflict means a repetition.
     pub fallback_id: Option<String>,
     pub routing: Option<String>,
     pub version: Version,
@@ -52,13 +60,13 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// `None` for a tombstone that asks for nothing. `generation` is the record's.
+    /// `None` for a tombstone that asks for nothing.
     ///
     /// # Errors
     /// Why the record cannot be written.
     pub(crate) fn from_record(
         record: &Record,
-        generation: u64,
+        log: RecordLog,
         options: &SearchOptions,
         documents: &mut DocumentWriter,
     ) -> Result<Option<Operation>, RecordFault> {
@@ -74,8 +82,13 @@ impl Operation {
             (false, _) => Action::Index,
         };
         let position = || {
-            let topic = topic_in_generation(&record.topic, generation);
-            format!("{topic}+{}+{}", record.partition.unwrap_or(0), record.offset)
+            let topic = topic_in_generation(&record.topic, log.generation);
+            let topic_id = log.topic_id.map(|id| format!("+{id}")).unwrap_or_default();
+            format!(
+                "{topic}+{}+{}{topic_id}",
+                record.partition.unwrap_or(0),
+                record.offset
+            )
         };
         let id = match ids {
             IdStrategy::Key => Some(key(record)?),
@@ -202,7 +215,7 @@ fn field(document: &[u8], pointer: &str) -> Result<String, RecordFault> {
 fn with_timestamp(document: Vec<u8>, stream: &DataStream, record: &Record) -> Result<Vec<u8>, RecordFault> {
     let invalid = |error: serde_json::Error| RecordFault::Invalid(error.to_string());
     let mut fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&document).map_err(invalid)?;
-    let own = record.timestamp_ms.and_then(|ms| to_raw_value(&ms).ok());
+    let of_record = record.timestamp_ms.and_then(|ms| to_raw_value(&ms).ok());
     let timestamp = match stream {
         DataStream::Confluent { timestamp_fields, .. } if !timestamp_fields.is_empty() => {
             let mut present = timestamp_fields
@@ -210,12 +223,9 @@ fn with_timestamp(document: Vec<u8>, stream: &DataStream, record: &Record) -> Re
                 .filter_map(|name| fields.get(name).copied());
             present.find(|value| value.get() != "null")
         }
-        DataStream::Aiven { timestamp_field, .. }
-            if timestamp_field != TIMESTAMP || fields.contains_key(TIMESTAMP) =>
-        {
-            None
-        }
-        _ => own.as_deref(),
+        DataStream::Aiven { timestamp_field, .. } if timestamp_field != TIMESTAMP => None,
+        _ if fields.get(TIMESTAMP).is_some_and(|own| own.get() != "null") => None,
+        _ => of_record.as_deref(),
     };
     let Some(timestamp) = timestamp else {
         return Ok(document);

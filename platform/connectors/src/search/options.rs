@@ -22,7 +22,7 @@ pub(crate) const NAME_LISTS: [&str; 3] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdStrategy {
     Key,
-    /// `TOPIC+PARTITION+OFFSET`.
+    /// `TOPIC+PARTITION+OFFSET+TOPIC_ID`.
     Position,
     /// The server chooses it.
     Generated,

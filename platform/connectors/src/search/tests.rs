@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 
 use super::document::{DocumentWriter, MapFormat};
 use super::mapping::{Mapping, mapping_of};
-use super::operation::{Action, Operation, Version};
+use super::operation::{Action, Operation, RecordLog, Version};
 use super::options::{RecordFault, SearchOptions};
 use super::queue::{BulkQueue, RequestSizeLimit};
 use super::responses::{self, BulkResponse, ItemOutcome};
@@ -48,7 +48,7 @@ fn operation(options: &SearchOptions, key: Json, value: Json) -> Result<Option<O
     let mapping = Mapping::default();
     Operation::from_record(
         &record,
-        0,
+        RecordLog::default(),
         options,
         &mut DocumentWriter::new(&mapping, MapFormat::Compact),
     )
@@ -144,6 +144,17 @@ fn each_setting_gives_its_action_id_and_version() {
         ),
     ] {
         assert_eq!(lines(options, json!(5), json!({"n": 1})).as_deref(), Ok(expected));
+    }
+}
+
+#[test]
+fn a_data_stream_keeps_the_timestamp_of_a_document() {
+    let stream = || confluent("data.stream.type=logs data.stream.dataset=d");
+    for (document, expected) in [
+        (json!({"@timestamp": 5}), "{create:{_id:k}} {@timestamp:5} "),
+        (json!({"@timestamp": null}), "{create:{_id:k}} {@timestamp:1000} "),
+    ] {
+        assert_eq!(lines(stream(), json!("k"), document).as_deref(), Ok(expected));
     }
 }
 
@@ -609,7 +620,11 @@ fn an_id_of_offsets_names_the_generation_after_a_failover() {
     let mapping = Mapping::default();
     for (generation, expected) in [(0, "t+0+0"), (2, "t@2+0+0")] {
         let mut documents = DocumentWriter::new(&mapping, MapFormat::Compact);
-        let operation = Operation::from_record(&record, generation, &options, &mut documents);
+        let log = RecordLog {
+            topic_id: None,
+            generation,
+        };
+        let operation = Operation::from_record(&record, log, &options, &mut documents);
         assert_eq!(operation.unwrap().unwrap().id.unwrap(), expected);
     }
 }

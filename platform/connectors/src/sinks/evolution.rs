@@ -3,15 +3,20 @@
 //! 1. A new field gets a new column, whose old rows have the field's default.
 //! 2. A column that refuses a captured row becomes wider or optional, if that loses no value.
 //! 3. The column of a field that is gone stays, and needs no value. So a renamed field has both columns.
-//! 4. A column that only rounds a value may be narrow on purpose. It stays, and the status warns.
-//! 5. Any other change stops the task, with the column and the remedy.
+//! 4. Any other change stops the task, with the column and the remedy. [`ColumnCheck`] finds the changes that the database would
+//!    not refuse.
+
+use std::collections::BTreeSet;
 
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::SinkTask;
 use klamm_connect_runtime::data::{Data, Kind, Value};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Type};
+use klamm_formats::json::number::lossless_double;
 
+use super::record_origin::RecordOrigin;
 use super::row::{LogicalValue, zoned_ns};
+use super::type_family::TypeFamily;
 
 pub(crate) const SETTING: &str = "klamm.widen.columns";
 
@@ -69,8 +74,140 @@ impl NumberType {
     }
 }
 
-/// Whether a column of floats would round this double or decimal.
-pub(crate) fn rounds_as_float(is_double: bool, data: &Data) -> bool {
+/// How many digits a column keeps of a value that it takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Precision {
+    /// It takes only values that it holds exactly.
+    Exact,
+    Float {
+        is_double: bool,
+    },
+    Time {
+        unit_ns: i128,
+    },
+}
+
+/// What [`ColumnCheck`] knows of a column, or of its items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ColumnProfile {
+    pub family: TypeFamily,
+    pub precision: Precision,
+}
+
+impl ColumnProfile {
+    pub(crate) fn exact(family: TypeFamily) -> ColumnProfile {
+        ColumnProfile {
+            family,
+            precision: Precision::Exact,
+        }
+    }
+
+    pub(crate) fn float(is_double: bool) -> ColumnProfile {
+        ColumnProfile {
+            family: TypeFamily::Number,
+            precision: Precision::Float { is_double },
+        }
+    }
+
+    pub(crate) fn time(family: TypeFamily, unit_ns: i128) -> ColumnProfile {
+        ColumnProfile {
+            family,
+            precision: Precision::Time { unit_ns },
+        }
+    }
+
+    fn misreads(self, data: &Data) -> bool {
+        match self.family {
+            TypeFamily::Boolean => is_misread_as_boolean(data),
+            TypeFamily::SmallInteger | TypeFamily::Number => is_misread_as_number(data),
+            TypeFamily::Timestamp | TypeFamily::TimeOfDay => false,
+        }
+    }
+
+    fn rounds(self, data: &Data) -> bool {
+        match (self.precision, &data.value) {
+            (Precision::Exact, _) => false,
+            (_, Value::Array(items)) => {
+                let schema = data.schema.as_ref().and_then(|schema| match &schema.kind {
+                    Kind::Array(items) => Some(items),
+                    _ => None,
+                });
+                items.iter().any(|item| {
+                    self.rounds(&Data {
+                        schema: schema.cloned(),
+                        value: item.clone(),
+                    })
+                })
+            }
+            (Precision::Float { is_double }, _) => rounds_as_float(is_double, data),
+            (Precision::Time { unit_ns }, _) => rounds_as_time(unit_ns, data),
+        }
+    }
+}
+
+/// Finds the values that their columns would take, and change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ColumnCheck {
+    pub origin: RecordOrigin,
+    /// Whether the sink creates or alters its tables. Otherwise a column that rounds may be narrow on purpose, so the status
+    /// only warns of it.
+    pub manages_tables: bool,
+}
+
+impl ColumnCheck {
+    /// Checks fields, each with its name and its column.
+    ///
+    /// # Errors
+    /// [`ConnectError::Record`], with the column and the remedy.
+    pub(crate) fn run<'a>(
+        self,
+        task: &mut dyn SinkTask,
+        table: &str,
+        fields: impl Iterator<Item = (&'a str, &'a Data, ColumnProfile)>,
+    ) -> Result<(), ConnectError> {
+        let is_captured = self.origin != RecordOrigin::Application;
+        let mut rounding = BTreeSet::new();
+        for (name, data, column) in fields {
+            // The sink has chosen a double for JSON's numbers, which have no type.
+            let is_guessed = self.manages_tables
+                && data.schema.is_none()
+                && column.precision == Precision::Float { is_double: true };
+            // ExtractNewRecordState adds the times of an event as plain numbers, which come from no column.
+            let origin = if name.ends_with("ts_ms") || name.starts_with("__") {
+                RecordOrigin::Application
+            } else {
+                self.origin
+            };
+            let problem = if let Some(family) = column.family.mismatch(data, origin) {
+                format!(
+                    "has {}, and its column {}",
+                    family.plural(),
+                    column.family.plural()
+                )
+            } else if is_captured && column.misreads(data) {
+                "has a text that its column would change".to_owned()
+            } else if !((is_captured || is_guessed) && column.rounds(data)) {
+                continue;
+            } else if self.manages_tables {
+                "has more digits than its column keeps".to_owned()
+            } else {
+                rounding.insert(name);
+                continue;
+            };
+            let remedy = WideningFailure::OtherType.describe(table, name);
+            return Err(refusal(task, format!("the field {name} {problem}"), &[remedy]));
+        }
+        for column in rounding {
+            task.warn_of_difference(&format!(
+                "the column {column} of {table} keeps fewer digits than the source sends. Give it the source's type"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a column of floats would round this number.
+fn rounds_as_float(is_double: bool, data: &Data) -> bool {
     let printed = |number: f64| {
         if is_double {
             number.to_string()
@@ -79,6 +216,9 @@ pub(crate) fn rounds_as_float(is_double: bool, data: &Data) -> bool {
         }
     };
     match (&data.schema, &data.value) {
+        (_, Value::Int(number)) if is_double => *number as f64 as i128 != i128::from(*number),
+        (_, Value::Int(number)) => *number as f32 as i128 != i128::from(*number),
+        (None, Value::BigNumber(number)) => lossless_double(number).is_none(),
         (Some(schema), Value::Float(number)) if schema.kind == Kind::Float64 && !is_double => {
             number.is_finite()
                 && f64::from(*number as f32) != *number
@@ -99,23 +239,24 @@ pub(crate) fn rounds_as_float(is_double: bool, data: &Data) -> bool {
 
 /// Whether a column of numbers would read this text as a number that is written otherwise, as it does with `007`. The source's
 /// column holds text then, and two of its keys may become one.
-pub(crate) fn is_misread_as_number(data: &Data) -> bool {
+fn is_misread_as_number(data: &Data) -> bool {
     let Value::String(text) = &data.value else {
         return false;
     };
     let mut digits = text.trim_start_matches('-').bytes();
     let has_leading_zero =
         digits.next() == Some(b'0') && digits.next().is_some_and(|next| next.is_ascii_digit());
-    has_leading_zero || text.starts_with('+') || text.trim().len() != text.len()
+    let has_exponent = text.contains(['e', 'E']) && text.ends_with(|last: char| last.is_ascii_digit());
+    has_leading_zero || has_exponent || text.starts_with('+') || text.trim().len() != text.len()
 }
 
 /// The same for a column of booleans, and a text such as `no`.
-pub(crate) fn is_misread_as_boolean(data: &Data) -> bool {
+fn is_misread_as_boolean(data: &Data) -> bool {
     matches!(&data.value, Value::String(text) if !matches!(&**text, "true" | "false" | "t" | "f" | "1" | "0"))
 }
 
 /// Whether a column of times with this unit would cut a value off.
-pub(crate) fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
+fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
     let ns = match (
         LogicalValue::from_value(data.schema.as_deref(), &data.value),
         &data.value,
@@ -125,13 +266,6 @@ pub(crate) fn rounds_as_time(unit_ns: i128, data: &Data) -> bool {
         _ => 0,
     };
     ns % unit_ns != 0
-}
-
-/// The warning about a column that rounds.
-pub(crate) fn rounding_warning(table: &str, column: &str) -> String {
-    format!(
-        "the column {column} of {table} keeps fewer digits than the source sends. Give it the source's type"
-    )
 }
 
 /// Why a sink has not altered a column that refuses a captured row.
@@ -174,18 +308,9 @@ pub(crate) fn refusal(task: &mut dyn SinkTask, mut reason: String, remedies: &[S
     ConnectError::Record(reason)
 }
 
-/// The error for a captured text that a column would change.
-pub(crate) fn misreading(task: &mut dyn SinkTask, table: &str, column: &str) -> ConnectError {
-    let reason = format!("the field {column} has a text that its column would change");
-    refusal(
-        task,
-        reason,
-        &[WideningFailure::OtherType.describe(table, column)],
-    )
-}
-
 #[cfg(test)]
 mod tests {
+    use klamm_connect_runtime::convert::json::read_schemaless;
     use klamm_connect_runtime::data::Schema;
 
     use super::*;
@@ -211,6 +336,7 @@ mod tests {
             ("007", true),
             ("+49", true),
             (" 1", true),
+            ("1e2", true),
             ("-0.5", false),
             ("10", false),
             ("true", false),
@@ -228,6 +354,22 @@ mod tests {
             rounds_as_float(false, &cents(12_345_678_912)) && !rounds_as_float(true, &cents(12_345_678_912))
         );
         assert!(!rounds_as_float(false, &cents(1990)) && !rounds_as_float(false, &cents(1000)));
+        let plain = |json: &str| Data::bare(read_schemaless(json.as_bytes()).unwrap());
+        for (json, expected) in [
+            ("1.123456789012345678", true),
+            ("9007199254740993", true),
+            ("[19.99, 9007199254740993]", true),
+            ("0.10000000000000001", false),
+            ("19.99", false),
+        ] {
+            assert_eq!(
+                ColumnProfile::float(true).rounds(&plain(json)),
+                expected,
+                "{json}"
+            );
+        }
+        let time = text("2024-02-29T12:00:00.125Z");
+        assert!(rounds_as_time(10_000_000, &time) && !rounds_as_time(1_000_000, &time));
     }
 
     #[test]

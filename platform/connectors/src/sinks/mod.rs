@@ -1,12 +1,14 @@
 //! What the sinks share: records as rows, the evolution of their tables, and the checks of their settings.
 
 pub(crate) mod evolution;
+pub(crate) mod field_list;
 pub(crate) mod record_origin;
 mod review;
 pub(crate) mod row;
 pub(crate) mod standalone;
+pub(crate) mod type_family;
 
-pub(crate) use self::review::review_value;
+pub(crate) use self::review::{review_topics, review_value};
 
 /// Settings from `NAME=VALUE NAME=VALUE`.
 #[cfg(test)]

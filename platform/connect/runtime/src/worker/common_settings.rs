@@ -213,6 +213,26 @@ pub const SINK: &[Setting] = &[
     )
     .one_of(&["earliest", "latest"]),
     Setting::new(
+        "consumer.override.max.poll.records",
+        Type::Number,
+        "",
+        "How many records a task writes at once at most; by default 500 for a program, and otherwise all that it has read.",
+    )
+    .at_least(1),
+    Setting::new(
+        "max.poll.records",
+        Type::Number,
+        "",
+        "Another name of consumer.override.max.poll.records.",
+    )
+    .at_least(1),
+    Setting::new(
+        "klamm.stale.rows.accepted",
+        Type::List,
+        "",
+        "Where to go on although a captured table has lost rows without delete records: the entries that the task's error names, whole topics, or * for all.",
+    ),
+    Setting::new(
         "errors.deadletterqueue.topic.name",
         Type::Text,
         "",

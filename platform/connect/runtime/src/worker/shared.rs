@@ -22,6 +22,7 @@ use super::statuses::Statuses;
 use crate::ConnectError;
 use crate::connector::SourceOffsets;
 use crate::settings::RawConfig;
+use crate::stale_rows::{STATUS_PREFIX, StaleNotice, TRUNCATE_EVENT};
 
 /// How long a request waits until its write was read back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -120,6 +121,24 @@ impl WorkerShared {
         {
             tracing::warn!("that {connector} uses {topic} cannot be told at present: {error}");
         }
+    }
+
+    /// Writes a notice of stale rows for the present end of a topic. It is not part of the task's transaction: a task that
+    /// restarts finds its cause again.
+    ///
+    /// # Errors
+    /// Those of the brokers.
+    pub(crate) async fn publish_stale_rows(&self, topic: &Str, cause: &str) -> Result<(), ConnectError> {
+        let Some(notice) = StaleNotice::at_end_of(&self.cluster, topic, cause, unix_ms()).await? else {
+            return Ok(());
+        };
+        // A table reads the event itself.
+        if cause != TRUNCATE_EVENT {
+            notice.tell_tables(&self.cluster, &self.writer, topic).await?;
+        }
+        let record = (format!("{STATUS_PREFIX}{topic}:{cause}"), Some(json!(notice)));
+        self.write_and_read_back(&self.options.statuses.name, vec![record])
+            .await
     }
 
     /// A connector's committed positions.

@@ -27,6 +27,7 @@ use super::standby_hold::StandbyHold;
 use super::task::TaskContext;
 use super::topic_limits::TopicLimits;
 use crate::connector::{PendingWrite, PollResult, Source, SourceMemory, SourceOffsets};
+use crate::data::Record;
 use crate::names::NameRule;
 use crate::pattern::checked;
 use crate::settings::Settings;
@@ -154,7 +155,7 @@ pub(crate) async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectEr
     }
 }
 
-fn is_record_refusal(error: &klamm_client::Error) -> bool {
+pub(super) fn is_record_refusal(error: &klamm_client::Error) -> bool {
     matches!(
         error.code(),
         Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::INVALID_RECORD | ErrorCode::INVALID_TIMESTAMP)
@@ -246,24 +247,16 @@ impl SourceWriter<'_> {
         for record in polled.records {
             if let Some(cause) = stale_rows::cause(&record).map(str::to_owned) {
                 debug_assert!(has_notice, "the deliveries before a notice were kept");
-                // The topic's end has to be after the earlier records.
-                self.producer.flush().await?;
-                for delivery in deliveries.drain(..) {
-                    delivery.written().await?;
-                }
-                let (shared, topic) = (&self.context.shared, self.pipeline.topic_of(record));
-                if self.check_write_right(&topic).is_ok() {
-                    Box::pin(stale_rows::publish(
-                        &shared.cluster,
-                        &shared.writer,
-                        &topic,
-                        &cause,
-                    ))
-                    .await?;
-                }
+                Box::pin(self.publish_notice(record, &cause, &mut deliveries)).await?;
                 continue;
             }
+            let truncation =
+                (has_notice && stale_rows::is_truncation(&record)).then(|| Box::new(record.clone()));
             let Some(record) = self.pipeline.to_topic(record).await? else {
+                if let Some(event) = truncation {
+                    Box::pin(self.publish_notice(*event, stale_rows::DROPPED_TRUNCATION, &mut deliveries))
+                        .await?;
+                }
                 continue;
             };
             let new_topic = (!self.active_topics.contains_key(&record.topic)).then(|| record.topic.clone());
@@ -294,6 +287,27 @@ impl SourceWriter<'_> {
             {
                 topic.limits = Box::pin(TopicLimits::read(&self.context.shared.cluster, &name)).await;
             }
+            if let Some(event) = truncation {
+                Box::pin(self.publish_notice(*event, stale_rows::TRUNCATE_EVENT, &mut deliveries)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes a notice of stale rows for the topic of a record, behind the records that were sent.
+    async fn publish_notice(
+        &mut self,
+        record: Record,
+        cause: &str,
+        deliveries: &mut Vec<Delivery>,
+    ) -> Result<(), ConnectError> {
+        self.producer.flush().await?;
+        for delivery in deliveries.drain(..) {
+            delivery.written().await?;
+        }
+        let topic = self.pipeline.topic_of(record);
+        if self.check_write_right(&topic).is_ok() {
+            self.context.shared.publish_stale_rows(&topic, cause).await?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@
 //!            status-task-NAME-N        the same
 //!            status-topic-T:connector-NAME  {"topic": {...}}: the connector has used the topic
 //!            status-account-NAME-N     {"records": {...}, "errors": {...}}: a task's counts, which Kafka does not have
+//!            status-stale-T:CAUSE      {"offsets": [...], ...}: a notice of stale rows, which Kafka does not have either
 //! ```
 //!
 //! No worker is a coordinator: each computes its own share from the same list of workers.
@@ -25,6 +26,7 @@ use serde_json::{Value as Json, json};
 
 use super::counts::TaskCounts;
 use crate::settings::RawConfig;
+use crate::stale_rows::{STATUS_PREFIX, StaleNotice};
 
 /// The setting in which a connector and its tasks store their owner.
 pub(crate) const OWNER: &str = "klamm.owner";
@@ -192,6 +194,8 @@ pub(crate) struct ClusterState {
     /// The topics that each connector has used. Their records are in another topic than those of connectors, and may
     /// be read first.
     topics: BTreeMap<String, BTreeSet<String>>,
+    /// The latest notice of stale rows, by topic and cause.
+    stale_notices: BTreeMap<String, BTreeMap<String, StaleNotice>>,
     /// Whether Java's workers were the last to run the connectors.
     is_of_java: bool,
 }
@@ -269,6 +273,17 @@ impl ClusterState {
             };
             return;
         }
+        if let Some((topic, cause)) = key
+            .strip_prefix(STATUS_PREFIX)
+            .and_then(|rest| rest.split_once(':'))
+        {
+            let notices = self.stale_notices.entry(topic.to_owned()).or_default();
+            match value.and_then(|value| StaleNotice::deserialize(value).ok()) {
+                Some(notice) => notices.insert(cause.to_owned(), notice),
+                None => notices.remove(cause),
+            };
+            return;
+        }
         if let Some(unit) = WorkUnit::from_account_key(key) {
             match value.and_then(|value| TaskCounts::deserialize(value).ok()) {
                 Some(counts) => self.counts.insert(unit, counts),
@@ -315,6 +330,14 @@ impl ClusterState {
     /// Topics that a connector has used.
     pub(crate) fn topics(&self, connector: &str) -> impl Iterator<Item = &String> {
         self.topics.get(connector).into_iter().flatten()
+    }
+
+    /// A topic's latest notice of stale rows for each cause.
+    pub(super) fn stale_notices(&self, topic: &str) -> impl Iterator<Item = &StaleNotice> {
+        self.stale_notices
+            .get(topic)
+            .into_iter()
+            .flat_map(BTreeMap::values)
     }
 
     /// The latest status of a unit.

@@ -9,6 +9,7 @@ use super::zones::TimeZones;
 use super::{mysql_column, postgres_column};
 use crate::jdbc::Dialect;
 use crate::postgres::text_parser::oid;
+use crate::sinks::evolution::ColumnProfile;
 
 /// The columns of a table by name.
 pub(crate) type Columns = BTreeMap<String, Column>;
@@ -152,11 +153,11 @@ impl ColumnType {
         }
     }
 
-    /// Whether it takes any text or any bytes.
-    pub(crate) fn is_free_form(&self) -> bool {
+    /// `None` for a type whose values are neither numbers, flags nor times.
+    pub(crate) fn profile(&self) -> Option<ColumnProfile> {
         match self {
-            ColumnType::Postgres(column) => column.is_free_form(),
-            ColumnType::MySql(column) => column.is_free_form(),
+            ColumnType::Postgres(column) => column.profile(),
+            ColumnType::MySql(column) => column.profile(),
         }
     }
 

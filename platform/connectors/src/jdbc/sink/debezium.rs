@@ -3,16 +3,17 @@
 //! `DebeziumOptions` turns a record into a table change, and is pure. `JdbcSink` writes the changes.
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, Generations, Sink, SinkTask};
+use klamm_connect_runtime::connector::{Batch, Generations, Sink, SinkTask, TruncateHandling};
 use klamm_connect_runtime::data::{Data, Record, Value};
 use klamm_connect_runtime::names::{ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
+use klamm_connect_runtime::placeholder::{PlaceholderHandling, is_unavailable};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings, Type};
 use klamm_protocol::CollectMap;
 
 use super::JdbcSink;
-use super::placeholder::is_unavailable;
-use super::statements::{RowChange, StatementBuilder, TableRun};
+use super::statements::{RowChange, StatementBuilder, TableRun, has_new_key};
 use crate::jdbc::review_url;
+use crate::sinks::field_list::FieldList;
 use crate::sinks::record_origin::RecordOrigin;
 use crate::sinks::row::{row_of, zone};
 use crate::sinks::standalone::StandaloneTask;
@@ -28,7 +29,7 @@ const SETTINGS: &[Setting] = &[
     Setting::new("primary.key.mode", Type::Text, "none", "Where the key is.").one_of(&["none", "kafka", "record_key", "record_value"]),
     Setting::new("primary.key.fields", Type::List, "", "The key's fields; by default the whole key of the record."),
     Setting::new("delete.enabled", Type::Boolean, "false", "Whether a delete event or a tombstone deletes the row, or is left out."),
-    Setting::new("truncate.enabled", Type::Boolean, "false", "Whether a truncate event empties the table, or is left out."),
+    Setting::new("truncate.enabled", Type::Boolean, "false", "Whether a truncate event empties the table, or stops the task."),
     Setting::new("schema.evolution", Type::Text, "none", "With basic, missing tables and columns are created.").one_of(&["none", "basic"]),
     crate::sinks::evolution::DECLARATION,
     Setting::new("quote.identifiers", Type::Boolean, "false", "Whether names of tables and columns keep their letter case, or are in lower case in PostgreSQL."),
@@ -85,6 +86,7 @@ impl Sink for DebeziumSink {
     const SETTINGS: &'static [Setting] = SETTINGS;
     const NAMES: &'static [NameRule] = NAMES;
     const TAKES_BARE_TIMES: bool = true;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::KeepsOldValue;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let text = |name: &str| {
@@ -135,6 +137,18 @@ impl Sink for DebeziumSink {
         self.rules.ignores_tombstones()
     }
 
+    fn truncate_handling(&self) -> TruncateHandling {
+        if self.rules.truncates {
+            TruncateHandling::Applies
+        } else {
+            TruncateHandling::Stops
+        }
+    }
+
+    fn status_warning(&self) -> Option<String> {
+        FieldList::warning(&[&self.rules.included, &self.rules.excluded])
+    }
+
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         self.put_for(&mut StandaloneTask, records, batch).await
     }
@@ -157,11 +171,6 @@ impl Sink for DebeziumSink {
             }
             let keyed = |change| self.sink.form.in_generation(change, generations.of_record(at));
             match (self.rules.step(&self.sink.form, record)?, runs.last_mut()) {
-                (None, _) if has_operation(&record.value, "t") => task.warn_of_difference(&format!(
-                    "the sink has skipped a truncate event of {}, so the table's earlier rows stay. Delete them, and \
-                     set truncate.enabled=true",
-                    record.topic
-                )),
                 (None, _) => {}
                 (Some((table, Some(change))), Some((last, Some(changes)))) if table == *last => {
                     changes.push(keyed(change))
@@ -169,16 +178,13 @@ impl Sink for DebeziumSink {
                 (Some((table, change)), _) => runs.push((table, change.map(|change| vec![keyed(change)]))),
             }
         }
-        let claimed = |(name, changes): (String, _)| {
-            let table = self.sink.form.claim_table(&name)?;
-            Ok(TableRun { table, changes })
-        };
-        let runs = runs
-            .into_iter()
-            .map(claimed)
-            .collect::<Result<_, ConnectError>>()?;
+        let mut table_runs = Vec::new();
+        for (name, changes) in runs {
+            let table = self.sink.table_for(&name).await?;
+            table_runs.push(TableRun { table, changes });
+        }
         let origin = RecordOrigin::of(records, task.capture_connector().as_deref());
-        self.sink.write_runs(task, runs, origin).await
+        self.sink.write_runs(task, table_runs, origin).await
     }
 }
 
@@ -257,13 +263,12 @@ struct DebeziumOptions {
     /// `insert.mode=insert`: each event is a row of its own.
     appends: bool,
     has_key_in_value: bool,
-    included: Vec<String>,
-    excluded: Vec<String>,
+    included: FieldList,
+    excluded: FieldList,
 }
 
 impl DebeziumOptions {
     fn from_settings(settings: &Settings) -> DebeziumOptions {
-        let list = |name| settings.list(name).into_iter().map(str::to_owned).collect();
         let is_set = settings.given().contains_key("collection.name.format");
         let older = settings.optional("table.name.format").filter(|_| !is_set);
         DebeziumOptions {
@@ -276,8 +281,8 @@ impl DebeziumOptions {
             has_key_in_value: settings
                 .text("primary.key.mode")
                 .eq_ignore_ascii_case("record_value"),
-            included: list("field.include.list"),
-            excluded: list("field.exclude.list"),
+            included: FieldList::from_settings(settings, "field.include.list"),
+            excluded: FieldList::from_settings(settings, "field.exclude.list"),
         }
     }
 
@@ -316,14 +321,7 @@ impl DebeziumOptions {
                 };
                 (op.to_string(), data.unwrap_or_default())
             }
-            // Of an unwrapped event, only this header shows that its row is new.
-            _ if record
-                .headers
-                .iter()
-                .any(|(name, _)| &**name == "__debezium.oldkey") =>
-            {
-                ("c".to_owned(), value.clone())
-            }
+            _ if has_new_key(record) => ("c".to_owned(), value.clone()),
             _ => (String::new(), value.clone()),
         };
         let flat = Record {
@@ -350,27 +348,10 @@ impl DebeziumOptions {
         operation: &str,
     ) -> Result<RowChange, ConnectError> {
         let mut row = row_of(&flat.value)?;
-        let lists = |list: &[String], field: &str| {
-            list.iter().any(|entry| match entry.split_once(':') {
-                Some((topic, name)) => topic == &*flat.topic && name == field,
-                None => entry == field,
-            })
-        };
         row.retain(|(name, _)| {
-            (self.included.is_empty() || lists(&self.included, name)) && !lists(&self.excluded, name)
+            self.included.includes(&flat.topic, name) && !self.excluded.names(&flat.topic, name)
         });
-        let unchanged = row.iter().find(|(_, data)| is_unavailable(&data.value));
-        let Some((name, _)) = unchanged.filter(|_| !self.appends) else {
-            return statement_builder.writing(flat, row);
-        };
-        if operation == "c" {
-            return Err(ConnectError::Record(format!(
-                "the key of a row has changed, and the event lacks its large value in {name}; give the source \
-                 ReselectColumnsPostProcessor or its table REPLICA IDENTITY FULL, skip this record with errors.tolerance=all, and update the row there to send it again"
-            )));
-        }
-        row.retain(|(_, data)| !is_unavailable(&data.value));
-        Ok(statement_builder.writing(flat, row)?.partial())
+        statement_builder.writing(flat, row, operation == "c")
     }
 
     fn table_of(&self, record: &Record) -> Result<String, ConnectError> {
@@ -400,10 +381,10 @@ impl DebeziumOptions {
 #[cfg(test)]
 mod tests {
     use klamm_connect_runtime::convert::json::free_value;
+    use klamm_connect_runtime::placeholder::UNAVAILABLE;
     use serde_json::{Value as Json, json};
 
     use super::super::column::Column;
-    use super::super::placeholder::UNAVAILABLE;
     use super::*;
 
     fn statement(settings: &str, value: &Json) -> Result<String, ConnectError> {

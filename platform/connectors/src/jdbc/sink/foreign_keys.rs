@@ -9,6 +9,7 @@
 //!
 //! The source has checked its keys, so the sink skips the checks, as a replica does. Other records wait for the other topics.
 
+use crate::jdbc::TableName;
 use crate::sinks::record_origin::RecordOrigin;
 
 /// A foreign key from or to a table.
@@ -73,7 +74,12 @@ impl TableRelations {
 
 /// The table that a format gives the rows of a topic, in lower case and without its schema. A topic of change events has the
 /// name PREFIX.SCHEMA.TABLE.
-pub(crate) fn table_of_topic(format: &str, topic: &str, replaces_dots: bool) -> String {
+pub(crate) fn table_of_topic(
+    format: &str,
+    topic: &str,
+    replaces_dots: bool,
+    catalog: Option<&str>,
+) -> String {
     let mut parts = topic.rsplit('.');
     let table = parts.next().unwrap_or_default();
     let schema = parts.next().unwrap_or_default();
@@ -85,9 +91,7 @@ pub(crate) fn table_of_topic(format: &str, topic: &str, replaces_dots: bool) -> 
         .replace("${source.table}", table)
         .replace("${source.schema}", schema)
         .replace("${source.db}", schema);
-    name.split_once('.')
-        .map_or(&*name, |(_, table)| table)
-        .to_lowercase()
+    TableName::parse(&name, catalog).name.to_lowercase()
 }
 
 #[cfg(test)]
@@ -112,7 +116,12 @@ mod tests {
                     is_incoming: true,
                     has_delete_action: true,
                 }],
-                copied_tables: vec![table_of_topic("copy.${source.table}", "shop.public.items", true)],
+                copied_tables: vec![table_of_topic(
+                    "copy.${source.table}",
+                    "shop.public.items",
+                    true,
+                    None,
+                )],
             };
             assert_eq!(
                 relations.may_be_suspended(origin, deletes_rows),

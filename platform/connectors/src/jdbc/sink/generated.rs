@@ -6,7 +6,6 @@
 use klamm_connect_runtime::data::{Data, Value};
 
 use super::column::{Column, ColumnType, Columns};
-use super::placeholder::is_unavailable;
 use super::statements::{RowChange, StatementBuilder};
 use crate::jdbc::Dialect;
 use crate::sinks::row::LogicalValue;
@@ -50,7 +49,7 @@ fn difference(column: &Column, data: &Data) -> Option<String> {
     let number = match (meaning, &data.value) {
         (Some(LogicalValue::Decimal(text)), _) if is_number => text,
         (None, Value::Int(number)) if is_number => number.to_string(),
-        (None, Value::String(text)) if is_text && !is_unavailable(&data.value) && !text.contains('\0') => {
+        (None, Value::String(text)) if is_text && !text.contains('\0') => {
             return Some(match column.kind {
                 ColumnType::Postgres(_) => format!("{name} IS DISTINCT FROM {}", postgres::literal(text)),
                 ColumnType::MySql(_) => format!(

@@ -14,7 +14,6 @@ mod generated;
 mod mysql;
 mod mysql_column;
 mod mysql_zone;
-mod placeholder;
 mod postgres;
 mod postgres_column;
 mod settings;
@@ -26,9 +25,10 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{Batch, Generations, Sink, SinkTask};
+use klamm_connect_runtime::connector::{Batch, Generations, Sink, SinkTask, TruncateHandling};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
+use klamm_connect_runtime::placeholder::PlaceholderHandling;
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
 
 use self::column::Columns;
@@ -38,6 +38,7 @@ use self::statements::{RowChange, StatementBuilder, TableRun};
 use crate::jdbc::{Address, review_url};
 use crate::sinks::evolution;
 use crate::sinks::evolution::WideningFailure;
+use crate::sinks::field_list::FieldList;
 use crate::sinks::record_origin::RecordOrigin;
 use crate::sinks::standalone::StandaloneTask;
 
@@ -58,6 +59,8 @@ pub(crate) struct JdbcSink {
     replaces_dots: bool,
     /// The widenings that the database has refused, each with its error. They are not tried again.
     refused_widenings: BTreeMap<String, String>,
+    /// The names with a database in front that were found to have only one meaning.
+    unambiguous_tables: BTreeSet<String>,
 }
 
 impl Sink for JdbcSink {
@@ -65,6 +68,7 @@ impl Sink for JdbcSink {
     const SETTINGS: &'static [Setting] = settings::SETTINGS;
     const NAMES: &'static [NameRule] = settings::NAMES;
     const TAKES_BARE_TIMES: bool = true;
+    const PLACEHOLDERS: PlaceholderHandling = PlaceholderHandling::KeepsOldValue;
 
     fn review(raw_config: &RawConfig) -> Vec<ConfigFinding> {
         let url = review_url(raw_config);
@@ -81,6 +85,7 @@ impl Sink for JdbcSink {
         );
         let address = Address::parse(settings.text("connection.url"), user, password)?;
         let mut form = StatementBuilder::from_settings(settings)?;
+        form.catalog = address.catalog().map(str::to_owned);
         let database = Database::open(address).await?;
         if let Database::MySql(session) = &database {
             form.has_default_expressions = session.has_default_expressions;
@@ -99,7 +104,16 @@ impl Sink for JdbcSink {
             table_format: settings.text("table.name.format").to_owned(),
             replaces_dots: false,
             refused_widenings: BTreeMap::new(),
+            unambiguous_tables: BTreeSet::new(),
         })
+    }
+
+    fn truncate_handling(&self) -> TruncateHandling {
+        TruncateHandling::Stops
+    }
+
+    fn status_warning(&self) -> Option<String> {
+        FieldList::warning(&[&self.form.fields, &self.form.timestamp_fields])
     }
 
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
@@ -119,7 +133,7 @@ impl Sink for JdbcSink {
         let mut runs = Vec::new();
         let mut first = 0;
         for records in records.chunk_by(|one, next| one.topic == next.topic) {
-            let table = self.form.claim_table(&records[0].topic)?;
+            let table = self.table_for(&records[0].topic).await?;
             let changes = (first..).zip(records).map(|(at, record)| {
                 let change = self.form.change(record);
                 change.map(|change| self.form.in_generation(change, generations.of_record(at)))
@@ -134,6 +148,26 @@ impl Sink for JdbcSink {
 }
 
 impl JdbcSink {
+    /// The quoted name of a topic's table.
+    ///
+    /// # Errors
+    /// [`ConnectError::Refused`] if `A.B.C` names the database, and the schema `A` has a table `B.C`, which may have the topic's
+    /// earlier rows.
+    async fn table_for(&mut self, topic: &str) -> Result<String, ConnectError> {
+        let table = self.form.claim_table(topic)?;
+        let dotted = self.form.table_without_database(topic);
+        if dotted != table && !self.unambiguous_tables.contains(&dotted) {
+            if !self.database.columns(&dotted, &[]).await?.is_empty() {
+                return Err(ConnectError::Refused(format!(
+                    "the table for {topic} may be {table} or {dotted}. Put quotes into the format of its name, or rename the \
+                     second table"
+                )));
+            }
+            self.unambiguous_tables.insert(dotted);
+        }
+        Ok(table)
+    }
+
     /// Widens the columns that have refused these captured rows with the error `refusal`. Returns whether it has changed any.
     /// `tried` has the statements that were run for the rows before, and have not helped. `remedies` gets one for each column
     /// that stays too narrow.

@@ -10,6 +10,7 @@ use super::foreign_keys::ForeignKey;
 use super::mysql_column::ANOTHER_KEY;
 use super::mysql_zone::{RowZone, hour_of, steadiness_query};
 use super::statements::RowChange;
+use crate::jdbc::TableName;
 use crate::mysql::{Address, Connection, Flavor, MySqlError, Row, literal};
 
 /// Without a strict mode, the server cuts values to fit. By default, it replaces 0 in an AUTO_INCREMENT column.
@@ -168,11 +169,9 @@ impl Session {
 
     /// The foreign keys from and to a table, within its database.
     pub(crate) async fn foreign_keys(&mut self, table: &str) -> Result<Vec<ForeignKey>, MySqlError> {
-        let text = |quoted: &str| literal(&quoted[1..quoted.len() - 1].replace("``", "`"));
-        let (database, name) = match table.split_once('.') {
-            Some((database, name)) => (text(database), text(name)),
-            None => ("DATABASE()".to_owned(), text(table)),
-        };
+        let TableName { schema, name } = TableName::parse(table, None);
+        let database = schema.map_or("DATABASE()".to_owned(), |database| literal(&database));
+        let name = literal(&name);
         let sql = format!(
             "SELECT TABLE_NAME, REFERENCED_TABLE_NAME, REFERENCED_TABLE_NAME = {name}, DELETE_RULE \
              FROM information_schema.REFERENTIAL_CONSTRAINTS \

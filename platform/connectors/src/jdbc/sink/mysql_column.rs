@@ -8,10 +8,12 @@ use klamm_formats::decimal;
 
 use super::zones::TimeZones;
 use crate::mysql::{bytes_literal, literal};
+use crate::sinks::evolution::ColumnProfile;
 use crate::sinks::row::{
     DAY_NS, LISTED_MICROS, LISTED_NANOS, LogicalValue, SECOND_NS, VARIABLE_DECIMAL, float_text, json_of,
     unscaled, zoned_ns,
 };
+use crate::sinks::type_family::TypeFamily;
 
 /// The start of the text in the error of [`same_key_or_error`].
 pub(crate) const ANOTHER_KEY: &str = "another key ";
@@ -70,9 +72,18 @@ impl Column {
         }
     }
 
-    /// Whether it takes any text or any bytes.
-    pub(crate) fn is_free_form(&self) -> bool {
-        self.is_text() || self.name == "varbinary" || self.name.ends_with("blob")
+    /// `None` for a type whose values are neither numbers, flags nor times.
+    pub(crate) fn profile(&self) -> Option<ColumnProfile> {
+        let unit_ns = || 10_i128.pow(9 - u32::from(self.argument(0).min(6)));
+        Some(match self.name.as_str() {
+            "tinyint" | "smallint" => ColumnProfile::exact(TypeFamily::SmallInteger),
+            "mediumint" | "int" | "bigint" | "decimal" => ColumnProfile::exact(TypeFamily::Number),
+            "float" | "double" => ColumnProfile::float(self.name == "double"),
+            "date" => ColumnProfile::time(TypeFamily::Timestamp, DAY_NS),
+            "datetime" | "timestamp" => ColumnProfile::time(TypeFamily::Timestamp, unit_ns()),
+            "time" => ColumnProfile::time(TypeFamily::TimeOfDay, unit_ns()),
+            _ => return None,
+        })
     }
 
     /// The seconds since 1970, if the column is a TIMESTAMP. Text without an offset is in UTC.

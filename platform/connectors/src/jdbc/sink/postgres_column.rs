@@ -11,9 +11,11 @@ use super::zones::TimeZones;
 use crate::postgres::geometry::Shape;
 use crate::postgres::literal;
 use crate::postgres::text_parser::{declared_numeric, oid};
+use crate::sinks::evolution::ColumnProfile;
 use crate::sinks::row::{
     DAY_NS, LISTED_MICROS, LISTED_NANOS, LogicalValue, VARIABLE_DECIMAL, float_text, inner, json_of, unscaled,
 };
+use crate::sinks::type_family::TypeFamily;
 
 /// The type of a column, or of its items. A domain counts as its base type.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,8 +62,23 @@ impl Column {
         Ok(literal(&text) + cast)
     }
 
+    /// `None` for a type whose values are neither numbers, flags nor times.
+    pub(crate) fn profile(self) -> Option<ColumnProfile> {
+        let unit_ns = || 10_i128.pow(9 - u32::try_from(self.modifier).unwrap_or(6).min(6));
+        Some(match self.type_oid {
+            oid::BOOL => ColumnProfile::exact(TypeFamily::Boolean),
+            oid::INT2 => ColumnProfile::exact(TypeFamily::SmallInteger),
+            oid::INT4 | oid::INT8 | oid::NUMERIC | oid::MONEY => ColumnProfile::exact(TypeFamily::Number),
+            oid::FLOAT4 | oid::FLOAT8 => ColumnProfile::float(self.type_oid == oid::FLOAT8),
+            oid::DATE => ColumnProfile::time(TypeFamily::Timestamp, DAY_NS),
+            oid::TIMESTAMP | oid::TIMESTAMPTZ => ColumnProfile::time(TypeFamily::Timestamp, unit_ns()),
+            oid::TIME | oid::TIMETZ => ColumnProfile::time(TypeFamily::TimeOfDay, unit_ns()),
+            _ => return None,
+        })
+    }
+
     /// Whether it takes any text or any bytes.
-    pub(crate) fn is_free_form(self) -> bool {
+    fn is_free_form(self) -> bool {
         self.is_string || self.type_oid == oid::BYTEA
     }
 
@@ -120,9 +137,12 @@ impl Column {
                     "NEGATIVE_INFINITY" => "-Infinity".to_owned(),
                     text => text.to_owned(),
                 },
-                (oid::INTERVAL, Value::Int(us), _) if name == "io.debezium.time.MicroDuration" => {
-                    format!("{} seconds {} microseconds", us / 1_000_000, us % 1_000_000)
-                }
+                (oid::INTERVAL, Value::Int(us), _) if name == "io.debezium.time.MicroDuration" => match *us {
+                    // PostgreSQL has these since version 17, and an older one refuses them.
+                    i64::MAX => "infinity".to_owned(),
+                    i64::MIN => "-infinity".to_owned(),
+                    us => format!("{} seconds {} microseconds", us / 1_000_000, us % 1_000_000),
+                },
                 (
                     oid::DATE | oid::TIME | oid::TIMETZ | oid::TIMESTAMP | oid::TIMESTAMPTZ | oid::INTERVAL,
                     ..,
@@ -264,8 +284,8 @@ pub(crate) fn type_of(data: &Data) -> String {
     match data.value {
         Value::Boolean(_) => "BOOLEAN",
         Value::Int(_) => "BIGINT",
-        Value::Float(_) => "DOUBLE PRECISION",
-        Value::BigNumber(_) => "DECIMAL",
+        // JSON's numbers have any number of digits.
+        Value::Float(_) | Value::BigNumber(_) => "DECIMAL",
         Value::Bytes(_) => "BYTEA",
         Value::Map(_) | Value::Array(_) => "JSONB",
         _ => "TEXT",
@@ -445,7 +465,12 @@ mod tests {
                 Value::Int(0),
                 "'1970-01-01 00:00:00.000000'",
             ),
-            (oid::INT4, "io.debezium.time.Date", Value::Int(-5), "'-5'"),
+            (
+                oid::INTERVAL,
+                "io.debezium.time.MicroDuration",
+                Value::Int(i64::MIN),
+                "'-infinity'",
+            ),
             (
                 oid::TIMESTAMPTZ,
                 zoned,

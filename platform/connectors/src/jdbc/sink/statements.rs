@@ -7,13 +7,14 @@ use chrono_tz::Tz;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::topic_in_generation;
 use klamm_connect_runtime::data::{Data, Kind, Record, Schema, Value, logical};
+use klamm_connect_runtime::placeholder::{is_unavailable, missing_value_error};
 use klamm_connect_runtime::settings::Settings;
 
 use super::column::{ColumnType, Columns};
 use super::mysql_column::same_key_or_error;
-use super::placeholder::is_unavailable;
 use super::zones::TimeZones;
-use crate::jdbc::Dialect;
+use crate::jdbc::{Dialect, TableName};
+use crate::sinks::field_list::FieldList;
 use crate::sinks::row::{LISTED_MICROS, LISTED_NANOS, Row, row_of, samples, zone};
 
 /// PostgreSQL cuts longer names off, so that two fields could share a column.
@@ -51,19 +52,16 @@ pub(crate) struct RowChange {
     row: Option<Row>,
     /// Whether the row exists and keeps the values of its other columns, which an insertion might have to name.
     is_partial: bool,
-    /// Whether an update has changed the key, so that the table has no values under this one.
-    has_new_key: bool,
-    /// The values for generated columns, which [`StatementBuilder::fit`] has taken out of the row.
+    /// The values for generated columns, which [`RowChange::take_generated`] has taken out of the row.
     pub generated: Row,
 }
 
 impl RowChange {
-    /// Turns the change into an update of only its own columns.
-    pub(crate) fn partial(self) -> RowChange {
-        RowChange {
-            is_partial: true,
-            ..self
-        }
+    /// Takes the values of generated columns out of the row.
+    pub(crate) fn take_generated(&mut self, columns: &Columns) {
+        let Some(row) = &mut self.row else { return };
+        let generated = row.extract_if(.., |(name, _)| columns[name.as_str()].is_generated);
+        self.generated.extend(generated);
     }
 
     /// The columns that it needs.
@@ -95,14 +93,6 @@ impl RowChange {
         self.key.iter().map(|(name, _)| name)
     }
 
-    /// The columns whose values replace those of an existing row. A placeholder stands for the value that is there.
-    fn replacing_names(&self) -> impl Iterator<Item = &String> {
-        let fields = self.row.iter().flatten();
-        fields
-            .filter(|(_, data)| !is_unavailable(&data.value))
-            .map(|(name, _)| name)
-    }
-
     pub(crate) fn is_key(&self, name: &str) -> bool {
         self.key.iter().any(|(known, _)| known == name)
     }
@@ -123,17 +113,19 @@ pub(crate) struct StatementBuilder {
     /// Whether the server takes an expression as a column's default.
     pub has_default_expressions: bool,
     table: String,
+    /// The database that a table's name may begin with.
+    pub catalog: Option<String>,
     mode: InsertMode,
     deletes: bool,
     key_from: PrimaryKeyMode,
     key_fields: Vec<String>,
-    fields: Vec<String>,
+    pub fields: FieldList,
     rows_max: usize,
     pub folds_names: bool,
     defaults_for_null: bool,
     text_column: String,
     pub zones: TimeZones,
-    timestamp_fields: Vec<String>,
+    pub timestamp_fields: FieldList,
     timestamp: Arc<Schema>,
     /// The full name under which each table was first requested, by the truncated name that PostgreSQL keeps.
     tables: HashMap<String, String>,
@@ -144,7 +136,6 @@ impl StatementBuilder {
     /// [`ConnectError::Config`] for settings that do not fit together.
     pub(crate) fn from_settings(settings: &Settings) -> Result<StatementBuilder, ConnectError> {
         let choice = |name| settings.text(name).to_ascii_lowercase();
-        let list = |name| settings.list(name).into_iter().map(str::to_owned).collect();
         // An unknown zone is refused for a new connector. A stored one goes on in UTC, and its status says so.
         let times = zone("db.timezone", settings.text("db.timezone")).unwrap_or(Tz::UTC);
         let unit = if choice("timestamp.precision.mode") == "nanoseconds" {
@@ -157,6 +148,7 @@ impl StatementBuilder {
             dialect,
             has_default_expressions: true,
             table: settings.text("table.name.format").to_owned(),
+            catalog: None,
             mode: match choice("insert.mode").as_str() {
                 "upsert" => InsertMode::Upsert,
                 "update" => InsertMode::Update,
@@ -169,8 +161,12 @@ impl StatementBuilder {
                 "record_value" => PrimaryKeyMode::RecordValue,
                 _ => PrimaryKeyMode::Nothing,
             },
-            key_fields: list("pk.fields"),
-            fields: list("fields.whitelist"),
+            key_fields: settings
+                .list("pk.fields")
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
+            fields: FieldList::from_settings(settings, "fields.whitelist"),
             rows_max: settings.count("batch.size").max(1),
             folds_names: choice("quote.sql.identifiers") == "never" && dialect == Dialect::Postgres,
             defaults_for_null: settings.flag("replace.null.with.default"),
@@ -183,7 +179,7 @@ impl StatementBuilder {
                     times
                 },
             },
-            timestamp_fields: list("timestamp.fields.list"),
+            timestamp_fields: FieldList::from_settings(settings, "timestamp.fields.list"),
             timestamp: Arc::new(Schema::new(Kind::Int64).named(unit).optional(true)),
             tables: HashMap::new(),
         };
@@ -217,34 +213,14 @@ impl StatementBuilder {
         self.mode != InsertMode::Update && change.row.is_some() && !change.is_partial
     }
 
-    /// Removes the values that their columns cannot take: those of generated columns, and placeholders that are no valid
-    /// value. An upsert then becomes an update, since it would have to insert the placeholder.
-    pub(crate) fn fit(&self, change: &mut RowChange, columns: &Columns) {
-        let may_update = self.upserts(change) && !change.has_new_key;
-        let Some(row) = &mut change.row else { return };
-        let generated = row.extract_if(.., |(name, _)| columns[name.as_str()].is_generated);
-        change.generated.extend(generated);
-        let is_invalid =
-            |(name, data): &(String, Data)| is_unavailable(&data.value) && !columns[name].kind.is_free_form();
-        if may_update && row.iter().any(is_invalid) {
-            row.retain(|(_, data)| !is_unavailable(&data.value));
-            change.is_partial = true;
-        }
-    }
-
-    /// The quoted name of a topic's table. The first dot, even in a topic's name, separates the schema.
+    /// The quoted name of a topic's table. A dot outside of quotes, even in a topic's name, separates the schema.
     ///
     /// # Errors
     /// [`ConnectError::Refused`] if another name has led to the same table, since PostgreSQL cuts both off.
     pub(crate) fn claim_table(&mut self, topic: &str) -> Result<String, ConnectError> {
-        let mut name = self.table.replace("${topic}", topic);
-        if self.folds_names {
-            name.make_ascii_lowercase();
-        }
-        let parts = name
-            .splitn(2, '.')
-            .map(|part| self.dialect.quoted(self.kept(part)));
-        let table = parts.collect::<Vec<_>>().join(".");
+        let parsed = self.table_name(topic, self.catalog.as_deref());
+        let table = self.quoted_table(&parsed);
+        let name = Vec::from_iter(parsed.schema.into_iter().chain([parsed.name])).join(".");
         let first = self.tables.entry(table.clone()).or_insert_with(|| name.clone());
         if *first != name {
             return Err(ConnectError::Refused(format!(
@@ -253,6 +229,25 @@ impl StatementBuilder {
             )));
         }
         Ok(table)
+    }
+
+    /// The quoted name of a topic's table, if the first part of that name is always a schema.
+    pub(crate) fn table_without_database(&self, topic: &str) -> String {
+        self.quoted_table(&self.table_name(topic, None))
+    }
+
+    fn table_name(&self, topic: &str, catalog: Option<&str>) -> TableName {
+        let text = self.table.replace("${topic}", topic);
+        if self.folds_names {
+            TableName::parse_folded(&text, catalog)
+        } else {
+            TableName::parse(&text, catalog)
+        }
+    }
+
+    fn quoted_table(&self, table: &TableName) -> String {
+        let parts = table.schema.iter().chain([&table.name]);
+        Vec::from_iter(parts.map(|part| self.dialect.quoted(self.kept(part)))).join(".")
     }
 
     /// # Errors
@@ -267,20 +262,11 @@ impl StatementBuilder {
             Value::String(_) => vec![(self.text_column.clone(), record.value.clone())],
             _ => {
                 let mut row = row_of(&record.value)?;
-                row.retain(|(name, _)| self.fields.is_empty() || self.fields.contains(name));
-                if self.mode == InsertMode::Update {
-                    row.retain(|(_, data)| !is_unavailable(&data.value));
-                }
+                row.retain(|(name, _)| self.fields.includes(&record.topic, name));
                 row
             }
         };
-        Ok(RowChange {
-            has_new_key: record
-                .headers
-                .iter()
-                .any(|(name, _)| &**name == "__debezium.oldkey"),
-            ..self.writing(record, row)?
-        })
+        self.writing(record, row, has_new_key(record))
     }
 
     /// Deletes the row with a record's key.
@@ -289,20 +275,37 @@ impl StatementBuilder {
     /// [`ConnectError::Record`] if the record lacks its key.
     pub(crate) fn deletion(&self, record: &Record) -> Result<RowChange, ConnectError> {
         Ok(RowChange {
-            key: self.for_columns(self.key(record)?)?,
+            key: self.for_columns(&record.topic, self.key(record)?)?,
             row: None,
             is_partial: false,
-            has_new_key: false,
             generated: Row::new(),
         })
     }
 
-    /// Writes these fields under a record's key.
+    /// Writes these fields under a record's key. A placeholder stands for the value that the row has, so the change becomes an
+    /// update of the other columns. `is_new_row` says that the table has no values under this key.
     ///
     /// # Errors
-    /// [`ConnectError::Record`] if the record lacks its key, or there are no fields.
-    pub(crate) fn writing(&self, record: &Record, mut row: Row) -> Result<RowChange, ConnectError> {
+    /// [`ConnectError::Record`] if the record lacks its key or a large value, or there are no fields.
+    pub(crate) fn writing(
+        &self,
+        record: &Record,
+        mut row: Row,
+        is_new_row: bool,
+    ) -> Result<RowChange, ConnectError> {
         let key = self.key(record)?;
+        let unchanged = row.extract_if(.., |(_, data)| is_unavailable(&data.value)).last();
+        if let Some((name, _)) = &unchanged {
+            let error = missing_value_error(name);
+            if is_new_row {
+                return Err(ConnectError::Record(format!(
+                    "the key of a row has changed, and {error}"
+                )));
+            }
+            if self.mode == InsertMode::Insert || self.has_offsets_as_keys() {
+                return Err(error);
+            }
+        }
         for (name, data) in &key {
             match row.iter_mut().find(|(known, _)| known == name) {
                 Some((_, known)) => known.clone_from(data),
@@ -313,10 +316,9 @@ impl StatementBuilder {
             return Err(ConnectError::Record("it has no field to write".to_owned()));
         }
         Ok(RowChange {
-            key: self.for_columns(key)?,
-            row: Some(self.for_columns(row)?),
-            is_partial: false,
-            has_new_key: false,
+            key: self.for_columns(&record.topic, key)?,
+            row: Some(self.for_columns(&record.topic, row)?),
+            is_partial: unchanged.is_some(),
             generated: Row::new(),
         })
     }
@@ -384,7 +386,7 @@ impl StatementBuilder {
     }
 
     /// Gives fields the names of their columns, and applies the settings about values.
-    fn for_columns(&self, mut row: Row) -> Result<Row, ConnectError> {
+    fn for_columns(&self, topic: &str, mut row: Row) -> Result<Row, ConnectError> {
         let has_case = self.dialect == Dialect::Postgres;
         let may_collide = self.folds_names
             || !has_case && row.iter().any(|(name, _)| name.contains(char::is_uppercase))
@@ -397,7 +399,7 @@ impl StatementBuilder {
                     .and_then(|schema| schema.default.clone())
                     .unwrap_or_default();
             }
-            if self.timestamp_fields.contains(name)
+            if self.timestamp_fields.names(topic, name)
                 && !data
                     .schema
                     .as_ref()
@@ -419,7 +421,7 @@ impl StatementBuilder {
             }
         };
         if may_collide && let Some((name, _)) = row.iter().find(|(name, _)| !columns.insert(column(name))) {
-            return Err(ConnectError::Refused(format!(
+            return Err(ConnectError::Record(format!(
                 "two fields would share the column {name}; the transformation ReplaceField renames one"
             )));
         }
@@ -450,7 +452,13 @@ impl StatementBuilder {
         let rows_max = if has_triggers { 1 } else { self.rows_max };
         let mut statements = Vec::new();
         let mut waiting: Option<Insertion> = None;
-        for change in changes {
+        let deletions = Vec::from_iter(
+            changes
+                .iter()
+                .enumerate()
+                .filter(|(_, change)| change.row.is_none()),
+        );
+        for (at, change) in changes.iter().enumerate() {
             let written = values(change.row.as_ref().unwrap_or(&change.key))?;
             let key = match self.mode == InsertMode::Insert && self.inserts(change) {
                 true => None,
@@ -470,7 +478,11 @@ impl StatementBuilder {
                 );
                 statements.extend(self.update_or_delete(table, columns, change, &written, &condition()));
                 statements.extend(renumberings);
-                if change.is_partial && self.mode == InsertMode::Upsert {
+                // When a batch is repeated, its own deletion has removed the row.
+                let deletes_row =
+                    |(later, deletion): &(usize, &RowChange)| *later > at && deletion.key == change.key;
+                if change.is_partial && self.mode == InsertMode::Upsert && !deletions.iter().any(deletes_row)
+                {
                     statements.push(self.missing_row_query(table, &condition()));
                 }
                 continue;
@@ -480,7 +492,6 @@ impl StatementBuilder {
                 rows.rows.len() >= rows_max
                     || self.dialect == Dialect::MySql && rows.bytes + row.len() > MYSQL_ROWS_BYTES_MAX
                     || !rows.first.names().eq(change.names())
-                    || key.is_some() && !rows.first.replacing_names().eq(change.replacing_names())
                     || !rows.first.key_names().eq(change.key_names())
                     // One statement cannot change a row twice.
                     || key.as_ref().is_some_and(|key| rows.keys.contains(key))
@@ -533,14 +544,14 @@ impl StatementBuilder {
             return sql;
         }
         let others = first
-            .replacing_names()
+            .names()
             .filter(|name| !first.is_key(name) && !is_identity(name))
             .map(|name| self.dialect.quoted(name));
         if self.dialect == Dialect::MySql {
             let key: Vec<String> = first.key_names().map(|name| self.dialect.quoted(name)).collect();
             let set: String = others.map(|name| format!(",{name}=VALUES({name})")).collect();
             let writable = first.key_names().filter(|name| !columns[*name].is_generated);
-            let assigned = writable.chain(first.replacing_names()).next();
+            let assigned = writable.chain(first.names()).next();
             let check = same_key_or_error(&key, &self.dialect.quoted(assigned.map_or("", String::as_str)));
             return format!("{sql} ON DUPLICATE KEY UPDATE {check}{set}");
         }
@@ -701,6 +712,14 @@ impl StatementBuilder {
     }
 }
 
+/// Whether an update has changed the row's key. Of an unwrapped event, only a header shows that.
+pub(crate) fn has_new_key(record: &Record) -> bool {
+    record
+        .headers
+        .iter()
+        .any(|(name, _)| &**name == "__debezium.oldkey")
+}
+
 /// Rows for one statement.
 struct Insertion<'a> {
     /// The others have the same columns.
@@ -715,12 +734,12 @@ struct Insertion<'a> {
 #[cfg(test)]
 mod tests {
     use klamm_connect_runtime::convert::json::free_value;
+    use klamm_connect_runtime::placeholder::UNAVAILABLE;
     use serde_json::{Value as Json, json};
 
     use super::*;
     use crate::jdbc::quoted;
     use crate::jdbc::sink::column::Column;
-    use crate::jdbc::sink::placeholder::UNAVAILABLE;
     use crate::jdbc::sink::settings::SETTINGS;
 
     const UPSERT: &str = "insert.mode=upsert pk.mode=record_key pk.fields=id delete.enabled=true";
@@ -781,11 +800,17 @@ mod tests {
             (1, json!({"a": "x", "b": UNAVAILABLE})),
             (2, json!({"a": "y", "b": "z"})),
         ];
-        let upserts = statements(UPSERT, &records);
-        let assignments = upserts.iter().map(|sql| sql.split_once(" SET ").unwrap().1);
         assert_eq!(
-            Vec::from_iter(assignments),
-            ["a=EXCLUDED.a", "a=EXCLUDED.a,b=EXCLUDED.b"]
+            statements(UPSERT, &records),
+            [
+                "UPDATE t SET a='x' WHERE id='1'",
+                "SELECT 't' WHERE NOT EXISTS (SELECT 1 FROM t WHERE id='1')",
+                "INSERT INTO t (a,b,id) VALUES ('y','z','2') ON CONFLICT (id) DO UPDATE SET a=EXCLUDED.a,b=EXCLUDED.b",
+            ]
+        );
+        assert!(
+            changes("", &records).is_err(),
+            "an insertion has no value to keep"
         );
         assert_eq!(
             statements(&UPSERT.replace("upsert", "update"), &records[..1]),
@@ -831,7 +856,7 @@ mod tests {
         let (mut statement_builder, alone) = changes("", &[(1, json!({long("x"): 1}))]).unwrap();
         assert!(alone[0].names().eq([&long("")]));
         let both = changes("", &[(1, json!({long("x"): 1, long("y"): 2}))]);
-        assert!(matches!(both, Err(ConnectError::Refused(_))));
+        assert!(matches!(both, Err(ConnectError::Record(_))));
 
         assert_eq!(
             statement_builder.claim_table(&long("x")).unwrap(),
@@ -853,7 +878,7 @@ mod tests {
                 .definition("x", &Columns::new(), &changes)
                 .unwrap()
                 .replace('"', ""),
-            "CREATE TABLE IF NOT EXISTS x (price DOUBLE PRECISION, t TEXT NOT NULL, p INT NOT NULL, \
+            "CREATE TABLE IF NOT EXISTS x (price DECIMAL, t TEXT NOT NULL, p INT NOT NULL, \
              o BIGINT NOT NULL, at TIMESTAMP, PRIMARY KEY (t,p,o))"
         );
     }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::SinkTask;
+use klamm_connect_runtime::placeholder::missing_value_error;
 
 use super::database::Database;
 use super::errors::WriteError;
 use super::foreign_keys::{TableRelations, table_of_topic};
 use super::statements::{RowChange, TableRun};
-use super::{JdbcSink, generated, widening};
-use crate::sinks::evolution;
+use super::{JdbcSink, generated};
+use crate::sinks::evolution::{self, ColumnCheck};
 use crate::sinks::record_origin::RecordOrigin;
 
 /// The statements of a transaction, and what they do.
@@ -93,14 +94,6 @@ impl JdbcSink {
             }
             transaction.tables.insert(table.clone());
         }
-        // The check for a missing row selects its table's name, and that of a generated column its whole warning.
-        let warning = |text: String| match transaction.tables.contains(&text) {
-            true => format!(
-                "the table {text} may lack rows: an update without its unchanged large values has found no row. Give \
-                 the source ReselectColumnsPostProcessor, and take another snapshot of the table"
-            ),
-            false => text,
-        };
         let selected = match self.begin(task, &transaction, origin).await {
             // The server's message may not name the table, and a connector has many.
             Err(ConnectError::Refused(reason)) => {
@@ -115,7 +108,15 @@ impl JdbcSink {
             }
             selected => selected?,
         };
-        Ok(selected.into_iter().map(warning).collect())
+        // The check for a missing row selects its table's name, and that of a generated column its whole warning.
+        if let Some(table) = selected.intersection(&transaction.tables).next() {
+            self.database.disconnect();
+            let error = missing_value_error("a column");
+            return Err(ConnectError::Record(format!(
+                "the table {table} lacks its row, and {error}"
+            )));
+        }
+        Ok(Vec::from_iter(selected))
     }
 
     /// The statements for changes of one table, which is created or altered first.
@@ -130,17 +131,17 @@ impl JdbcSink {
             return Ok(Vec::new());
         };
         for change in &mut *changes {
-            self.form.fit(change, &columns);
+            change.take_generated(&columns);
         }
         let changes = &*changes;
-        if self.evolves && origin != RecordOrigin::Application {
-            if let Some(name) = widening::misreading_column(&columns, changes) {
-                return Err(evolution::misreading(task, table, name));
-            }
-            for name in widening::rounding_columns(&columns, changes) {
-                task.warn_of_difference(&evolution::rounding_warning(table, name));
-            }
-        }
+        let check = ColumnCheck {
+            origin,
+            manages_tables: self.creates || self.evolves,
+        };
+        let fields = changes.iter().flat_map(RowChange::fields);
+        let fields =
+            fields.filter_map(|(name, data)| Some((name.as_str(), data, columns.get(name)?.kind.profile()?)));
+        check.run(task, table, fields)?;
         let in_table = |problem: String| ConnectError::Record(format!("{problem}, in the table {table}"));
         let mut statements = Vec::new();
         match &mut self.database {
@@ -234,9 +235,14 @@ impl JdbcSink {
         let expected = keys.iter().filter(|key| !(key.is_incoming && removes_rows));
         let others = Vec::from_iter(expected.filter_map(|key| key.other_table.as_deref()));
         let topics = task.topics(&others);
-        let tables = topics
-            .iter()
-            .map(|topic| table_of_topic(&self.table_format, topic, self.replaces_dots));
+        let tables = topics.iter().map(|topic| {
+            table_of_topic(
+                &self.table_format,
+                topic,
+                self.replaces_dots,
+                self.form.catalog.as_deref(),
+            )
+        });
         Ok(TableRelations {
             copied_tables: tables.collect(),
             keys,

@@ -5,19 +5,17 @@
 //!
 //! The sink alters a column only after a write has failed, because a trigger may repair a row that looks as if it did not fit.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use klamm_connect_runtime::data::{Data, Value};
 
 use super::column::{Column, ColumnType, Columns};
-use super::placeholder::is_unavailable;
 use super::statements::RowChange;
 use super::zones::TimeZones;
 use crate::jdbc::Dialect;
-use crate::sinks::evolution::{
-    NumberType, is_misread_as_boolean, is_misread_as_number, rounds_as_float, rounds_as_time,
-};
-use crate::sinks::row::{DAY_NS, LogicalValue, unscaled};
+use crate::sinks::evolution::NumberType;
+use crate::sinks::record_origin::RecordOrigin;
+use crate::sinks::row::{LogicalValue, unscaled};
 use crate::{mysql, postgres};
 
 /// A longer VARCHAR may exceed MySQL's limit for a row.
@@ -58,8 +56,13 @@ pub(crate) fn widenings(
         {
             continue;
         }
-        for (name, data) in row.iter().filter(|(_, data)| !is_unavailable(&data.value)) {
+        for (name, data) in row {
             let column = &columns[name];
+            // No wider column of numbers holds a time.
+            let profile = column.kind.profile();
+            if profile.is_some_and(|profile| profile.family.mismatch(data, RecordOrigin::Capture).is_some()) {
+                continue;
+            }
             let need = Widening::for_value(column, data);
             if need != Widening::default()
                 && !column.is_generated
@@ -91,8 +94,7 @@ pub(crate) fn column_of_other_type<'a>(
     zones: TimeZones,
     refusal: &str,
 ) -> Option<&'a str> {
-    let fields = changes.iter().flat_map(RowChange::fields);
-    let mut fields = fields.filter(|(_, data)| !is_unavailable(&data.value));
+    let mut fields = changes.iter().flat_map(RowChange::fields);
     let (name, _) = fields.find(|(name, data)| match columns[name].kind.sql(data, zones) {
         Ok(sql) => {
             let value = sql.trim_matches('\'');
@@ -112,53 +114,6 @@ fn has_name(message: &str, name: &str) -> bool {
     places.any(|(at, _)| {
         !message[..at].ends_with(is_letter) && !message[at + name.len()..].starts_with(is_letter)
     })
-}
-
-/// A column that would take a text of these rows for a number or a boolean, and so change it.
-pub(crate) fn misreading_column<'a>(columns: &Columns, changes: &'a [RowChange]) -> Option<&'a str> {
-    let mut fields = changes.iter().flat_map(RowChange::fields);
-    let (name, _) = fields.find(|(name, data)| {
-        matches!(data.value, Value::String(_))
-            && columns
-                .get(name)
-                .is_some_and(|column| match column.declared.name.as_str() {
-                    "boolean" => is_misread_as_boolean(data),
-                    "tinyint" | "smallint" | "mediumint" | "int" | "integer" | "bigint" | "numeric"
-                    | "decimal" | "real" | "float" | "double" | "double precision" => {
-                        is_misread_as_number(data)
-                    }
-                    _ => false,
-                })
-    })?;
-    Some(name)
-}
-
-/// The columns that take a value of these rows, but keep fewer of its digits. They may be narrow on purpose, so they stay.
-pub(crate) fn rounding_columns<'a>(columns: &Columns, changes: &'a [RowChange]) -> BTreeSet<&'a str> {
-    let fields = changes.iter().filter_map(RowChange::row).flatten();
-    fields
-        .filter(|(name, data)| rounds(&columns[name].declared.text, &columns[name].kind, data))
-        .map(|(name, _)| name.as_str())
-        .collect()
-}
-
-fn rounds(sql_type: &str, kind: &ColumnType, data: &Data) -> bool {
-    if matches!(sql_type, "real" | "float" | "double" | "double precision") {
-        return rounds_as_float(sql_type.starts_with("double"), data);
-    }
-    if !sql_type.starts_with("date") && !sql_type.starts_with("time") {
-        return false;
-    }
-    let digits = sql_type
-        .split_once('(')
-        .and_then(|(_, rest)| rest.chars().next()?.to_digit(10));
-    let unit_ns = match (digits, kind) {
-        _ if sql_type == "date" => DAY_NS,
-        (Some(digits), _) => 10_i128.pow(9 - digits),
-        (None, ColumnType::MySql(_)) => 1_000_000_000,
-        (None, ColumnType::Postgres(_)) => 1000,
-    };
-    rounds_as_time(unit_ns, data)
 }
 
 impl Widening {
@@ -302,24 +257,6 @@ mod tests {
     use klamm_connect_runtime::data::Schema;
 
     use super::*;
-
-    #[test]
-    fn a_time_with_more_digits_than_its_column_is_noticed() {
-        let data = Data::bare(Value::text("2024-02-29T12:00:00.125Z"));
-        for (sql_type, expected) in [
-            ("date", true),
-            ("datetime", true),
-            ("timestamp(2)", true),
-            ("timestamp(3)", false),
-            ("text", false),
-        ] {
-            assert_eq!(
-                rounds(sql_type, &Column::of_mysql("c", sql_type, false).kind, &data),
-                expected,
-                "{sql_type}"
-            );
-        }
-    }
 
     #[test]
     fn a_column_is_widened_only_for_a_value_that_it_would_refuse() {

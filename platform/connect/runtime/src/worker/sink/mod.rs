@@ -7,6 +7,7 @@
 //! With each write, the task commits the offset that it is at. The group refuses that of a task that has stalled and
 //! lost its partitions, so that task drops its records.
 
+mod barriers;
 mod change_event;
 mod left_out;
 mod postponement;
@@ -33,6 +34,7 @@ use klamm_support::memory::{CONNECT_BUFFERS, CONNECT_RECORDS, value_check};
 use klamm_support::sync::lock;
 use tokio::time::{Instant, timeout};
 
+use self::barriers::Barriers;
 use self::change_event::ChangeEvent;
 use self::left_out::LeftOutRecords;
 use self::postponement::Postponements;
@@ -43,20 +45,22 @@ use super::generations::GenerationCache;
 use super::owner::REQUEST;
 use super::pipeline::{Pipeline, failed_step};
 use super::recovery::RetryPolicy;
+use super::source::is_record_refusal;
 use super::task::TaskContext;
 use crate::ConnectError;
 use crate::connector::{BatchPolicy, Sink};
 use crate::names::{ConfigFinding, NameRule, SupportLevel};
 use crate::pattern::Regex;
+use crate::placeholder::PlaceholderHandling;
 use crate::settings::{RawConfig, Settings, items};
 use crate::stale_rows::DESTINATION_DIFFERS;
 
 /// The other names that Kafka Connect takes for every sink.
 pub const NAMES: &[NameRule] = &[
     NameRule::without_effect(
-        "consumer.override.max.poll.* consumer.override.fetch.* consumer.override.max.partition.fetch.bytes \
+        "consumer.override.max.poll.interval.ms consumer.override.fetch.* consumer.override.max.partition.fetch.bytes \
          consumer.override.*.buffer.bytes consumer.override.check.crcs",
-        "the worker sizes its own batches, and keeps its membership while a sink waits",
+        "the worker sizes its own fetches, and keeps its membership while a sink waits",
     ),
     NameRule::without_effect(
         "consumer.override.*.ms consumer.override.client.* consumer.override.group.protocol \
@@ -145,6 +149,10 @@ struct SinkRunner<'a> {
     /// The `source.connector` of each topic with change events.
     capture_connectors: BTreeMap<Str, Str>,
     postponements: Postponements,
+    barriers: Barriers,
+    placeholders: PlaceholderHandling,
+    /// See [`Sink::write_records_max`].
+    write_records_max: Option<usize>,
     /// The last record of each partition that could not be converted and was left out. A postponement reads it again.
     unconverted: BTreeMap<TopicPartition, i64>,
 }
@@ -208,6 +216,9 @@ pub(crate) async fn run<S: Sink>(context: TaskContext) -> Result<(), ConnectErro
         warnings: Vec::new(),
         capture_connectors: BTreeMap::new(),
         postponements: Postponements::default(),
+        barriers: Barriers::default(),
+        placeholders: S::PLACEHOLDERS,
+        write_records_max: None,
         unconverted: BTreeMap::new(),
     };
     let mut stopping = context.stopping.clone();
@@ -222,6 +233,10 @@ pub(crate) async fn run<S: Sink>(context: TaskContext) -> Result<(), ConnectErro
 
 async fn copy<S: Sink>(runner: &mut SinkRunner<'_>) -> Result<Infallible, ConnectError> {
     let mut sink = report_silence(runner.context, "the start", S::start(runner.settings)).await?;
+    runner.barriers = Barriers::new(sink.truncate_handling(), runner.settings);
+    let counts =
+        ["consumer.override.max.poll.records", "max.poll.records"].map(|name| runner.settings.count(name));
+    runner.write_records_max = sink.write_records_max(counts.into_iter().find(|count| *count > 0));
     if runner.pattern.is_none() {
         runner.subscribe(runner.topics.clone());
     }
@@ -254,15 +269,16 @@ async fn copy<S: Sink>(runner: &mut SinkRunner<'_>) -> Result<Infallible, Connec
         let unwritten =
             (is_assigned || polled.is_empty() && !holds_records).then(|| first_offsets(polled.iter()));
         let mut consumed = buffer.add(limits, polled, Instant::now());
-        if buffer.bytes() > memory.allowance() {
-            consumed = buffer.take();
+        if buffer.bytes() > memory.allowance() || runner.barriers.holds_partition() {
+            consumed.append(&mut buffer.take());
         }
         let writing = async {
             if let Some(unwritten) = unwritten {
                 runner.consumer.commit_at_most(unwritten);
                 runner.consumer.commit().await?;
             }
-            runner.write_all(&mut sink, &consumed).await
+            runner.write_all(&mut sink, &consumed).await?;
+            runner.stop_at_notice()
         };
         match writing.await {
             // The next owner of the partitions writes these records again.
@@ -301,8 +317,10 @@ async fn copy_batches<S: Sink>(
         let now_us = unix_us();
         batches.enter(sink.period(now_us), now_us);
         batches.add(consumed, runner.consumer.positions(), Instant::now());
-        batches.limit_to(memory.allowance());
-        match runner.write_due(sink, batches).await {
+        let is_held = runner.barriers.holds_partition();
+        batches.limit_to(if is_held { 0 } else { memory.allowance() });
+        let written = runner.write_due(sink, batches).await;
+        match written.and_then(|()| runner.stop_at_notice()) {
             Err(ConnectError::Kafka(error)) if error.is_rebalance() => {
                 runner.context.recovery().on_rebalance();
                 held = None;
@@ -338,6 +356,17 @@ pub(crate) fn group(connector: &str, raw_config: &RawConfig) -> Str {
     }
 }
 
+/// Kafka's name for the step that has failed to convert a record.
+fn stage_of(reason: Reason) -> &'static str {
+    if reason == Reason::UNREADABLE_KEY {
+        "KEY_CONVERTER"
+    } else if reason == Reason::UNREADABLE_VALUE {
+        "VALUE_CONVERTER"
+    } else {
+        "TRANSFORMATION"
+    }
+}
+
 impl SinkRunner<'_> {
     /// Converts and transforms the first records, until their values fill the budget.
     async fn convert_slice<'c>(
@@ -354,21 +383,32 @@ impl SinkRunner<'_> {
             && let Some((consumed, later)) = remaining.split_first()
         {
             let mut meter = ValueMeter::new(value_check());
-            let mut event = None;
+            let mut event = ChangeEvent::default();
             let mut is_read = false;
             let converted = {
                 let converting = self.pipeline.to_sink(consumed, |record| {
-                    event = ChangeEvent::of(&record.value);
+                    event = ChangeEvent::of(&record.value).unwrap_or_default();
                     is_read = true;
                 });
                 meter.measure_future(pin!(converting)).await
             };
-            if let Some(event) = &event {
-                self.capture_connectors
-                    .insert(consumed.topic.clone(), event.connector.clone());
+            if let Some(connector) = event.connector.take() {
+                self.capture_connectors.insert(consumed.topic.clone(), connector);
             }
+            let converted = match converted {
+                Ok(converted) if event.is_truncation => {
+                    Ok(Box::pin(self.admit_truncation(consumed, converted)).await)
+                }
+                Ok(Ok(Some(record))) => Ok(self.placeholders.admit(record)),
+                converted => converted,
+            };
+            let ends_task = match &converted {
+                Ok(Ok(_)) => false,
+                Ok(Err(ConnectError::Record(_))) => !self.pipeline.tolerant,
+                Ok(Err(_)) | Err(_) => true,
+            };
             // The earlier records are written first, or a user who skips this one would lose them too.
-            if converted.is_err() && !records.is_empty() && budget.may_end_early() {
+            if ends_task && !records.is_empty() && budget.may_end_early() {
                 break;
             }
             remaining = later;
@@ -382,24 +422,15 @@ impl SinkRunner<'_> {
                         .inspect_err(note_shortage)?;
                     records.push((consumed, record));
                 }
-                Ok(None) => {
-                    left_out.unconverted.push((consumed, Reason::FILTERED));
-                    if event.is_some_and(|event| event.is_truncation) {
-                        self.warn(&format!(
-                            "a transformation has dropped a truncate event of {}, so the table's earlier rows stay. \
-                             Delete them, and restart the task",
-                            consumed.topic
-                        ));
-                    }
-                }
+                Ok(None) => left_out.unconverted.push((consumed, Reason::FILTERED)),
                 Err(ConnectError::Record(problem)) => {
-                    let reason = failed_step(&problem, is_read).tolerated();
-                    left_out.unconverted.push((consumed, reason));
+                    let reason = failed_step(&problem, is_read);
+                    left_out.unconverted.push((consumed, reason.tolerated()));
                     let error = ConnectError::Record(problem);
                     let partition = (consumed.topic.clone(), consumed.partition);
                     let last = self.unconverted.get(&partition);
                     if last.is_none_or(|last| *last < consumed.offset) {
-                        self.leave_out(consumed, error, "VALUE_CONVERTER").await?;
+                        self.leave_out(consumed, error, stage_of(reason)).await?;
                         self.unconverted.insert(partition, consumed.offset);
                     }
                 }
@@ -440,6 +471,7 @@ impl SinkRunner<'_> {
         let mut polled = self.consumer.poll(within).await?;
         self.count_skipped().await;
         self.return_denied(&mut polled);
+        Box::pin(self.hold_at_notices(&mut polled)).await?;
         let is_caught_up = polled.is_empty() && self.consumer.is_caught_up();
         // After a failed write, reading the records again is no progress. Another task may have written them, though.
         let has_progressed = match self.context.recovery().has_unwritten_records {
@@ -491,7 +523,8 @@ impl SinkRunner<'_> {
         while let Some(first) = remaining.first() {
             let location = (first.topic.clone(), first.partition);
             let claim = OwnershipCommit::Offset([(location, (first.offset, Str::default()))].into());
-            let mut slice = self.convert_slice(remaining, SliceBudget::new(None)).await?;
+            let budget = SliceBudget::new(None, self.write_records_max);
+            let mut slice = self.convert_slice(remaining, budget).await?;
             remaining = slice.remaining;
             // The sort is stable, so the records of each partition stay in order.
             slice
@@ -523,9 +556,8 @@ impl SinkRunner<'_> {
             };
             let mut remaining = &due.records[..];
             while !remaining.is_empty() {
-                let slice = self
-                    .convert_slice(remaining, SliceBudget::new(due.announced.clone()))
-                    .await?;
+                let budget = SliceBudget::new(due.announced.clone(), self.write_records_max);
+                let slice = self.convert_slice(remaining, budget).await?;
                 remaining = slice.remaining;
                 let claim = OwnershipCommit::Batch {
                     announced: due.announced.take(),
@@ -678,7 +710,16 @@ impl SinkRunner<'_> {
             errors.dead_letters += 1;
             errors.dead_letter_failures += u64::from(written.is_err());
         });
-        written
+        match written {
+            // As in Kafka Connect, the task goes on. No retry would end this refusal, and the topic still has the record.
+            Err(ConnectError::Kafka(refusal)) if is_record_refusal(&refusal) => {
+                tracing::error!(
+                    "record {location} is left out, and the dead letter queue refuses it: {refusal}"
+                );
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     async fn write_dead_letter(&mut self, letter: ProducerRecord) -> Result<(), ConnectError> {

@@ -1,4 +1,4 @@
-//! [`SliceBudget`]: bounds the decoded values that a sink holds during one write.
+//! [`SliceBudget`]: bounds the records of one write, and the decoded values that a sink holds during it.
 //!
 //! A task converts its records in *slices*, and writes each before it converts the next. For a sink with repeatable
 //! batches, each slice is announced as a batch of its own. The free memory thus decides only where a new batch ends. An
@@ -32,13 +32,15 @@ pub(crate) struct SliceBudget {
     permit: MemoryPermit,
     used_bytes: usize,
     bytes_max: usize,
+    /// How many more records `max.poll.records` allows.
+    records_left: usize,
     /// The announced batch that the slice repeats.
     repeated: Option<Batch>,
 }
 
 impl SliceBudget {
     /// Takes this task's share of the pool. Without a memory limit, a slice has any size.
-    pub(crate) fn new(repeated: Option<Batch>) -> SliceBudget {
+    pub(crate) fn new(repeated: Option<Batch>, records_max: Option<usize>) -> SliceBudget {
         let permit = CONNECT_VALUES.take_share();
         let bytes_max = match (memory::limit_bytes(), &repeated) {
             (None, _) => usize::MAX,
@@ -50,13 +52,14 @@ impl SliceBudget {
             permit,
             used_bytes: 0,
             bytes_max,
+            records_left: records_max.unwrap_or(usize::MAX),
             repeated,
         }
     }
 
     /// How many records fit if their values take no memory.
     pub(crate) fn records_max(&self) -> usize {
-        self.bytes_max.div_ceil(RECORD_BYTES)
+        self.bytes_max.div_ceil(RECORD_BYTES).min(self.records_left)
     }
 
     /// Whether the slice may leave records to another one. A repeated batch may not.
@@ -66,7 +69,7 @@ impl SliceBudget {
 
     /// Whether the next record belongs to another slice.
     pub(crate) fn is_full(&self) -> bool {
-        self.may_end_early() && self.used_bytes >= self.bytes_max
+        self.may_end_early() && (self.used_bytes >= self.bytes_max || self.records_left == 0)
     }
 
     /// Counts a converted record whose key and value take `value_bytes`.
@@ -74,6 +77,7 @@ impl SliceBudget {
     /// # Errors
     /// If a repeated batch does not fit.
     pub(crate) fn add_record(&mut self, record: &Record, value_bytes: usize) -> Result<(), ConnectError> {
+        self.records_left = self.records_left.saturating_sub(1);
         self.used_bytes += RECORD_BYTES + record.headers.len() * size_of::<(Str, Data)>() + value_bytes;
         let Some(batch) = self
             .repeated

@@ -429,7 +429,13 @@ impl SinkTask for PutContext<'_, '_> {
             let cluster = &self.runner.context.shared.cluster;
             let assignment = self.runner.consumer.assignment_number();
             let lookup = self.runner.generations.look_up(cluster, assignment, self.sources);
-            Ok(lookup.await?)
+            let mut generations = lookup.await?;
+            let first_id = |source: &&ConsumedRecord| {
+                let id = self.topic_id(&source.topic)?;
+                Some(generations.first_id(&source.topic, id))
+            };
+            generations.topic_ids = self.sources.iter().map(first_id).collect();
+            Ok(generations)
         })
     }
 
