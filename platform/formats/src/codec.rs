@@ -11,7 +11,7 @@ use crate::json::{self, DecimalFormat, Dialect, Json};
 use crate::mapping::SchemaMapping;
 use crate::meter::{charge_bytes, without_meter};
 use crate::protobuf::{MessageCodec, MessageShape};
-use crate::{avro, json_schema, protobuf};
+use crate::{avro, json_schema, projection, protobuf};
 
 /// The texts of referenced schemas, by the names used in references, each after those that it refers to itself.
 pub type References<'a> = [(&'a str, &'a str)];
@@ -148,20 +148,28 @@ impl Codec {
                 let text = json_schema::from_model(schema, options.has_numeric_decimals)?.to_string();
                 (Codec(CodecKind::Json(dialect(options), own, None, false)), text)
             }
-            SchemaType::Protobuf if !matches!(schema.kind, Kind::Struct(_)) => {
-                return Err("Protobuf needs a struct with a schema".to_owned());
-            }
-            SchemaType::Protobuf => {
-                let text = protobuf::from_model(schema, options.declares_optionals)?;
-                (
-                    Codec(CodecKind::Protobuf(
-                        MessageCodec::parse(&text)?,
-                        MessageShape::Flat,
-                    )),
-                    text,
-                )
-            }
+            SchemaType::Protobuf => Codec::describe_messages(schema, options, None)?,
         })
+    }
+
+    /// Like [`Codec::describe`] for Protobuf. Fields keep the numbers that they have in the `previous` schema of their
+    /// subject, and no other field takes the number of one that is gone. The codec's fields are in the order of their
+    /// numbers, so values need [`Codec::project`] if that differs from the text of [`Codec::describe`].
+    ///
+    /// # Errors
+    /// Names what Protobuf cannot express.
+    pub fn describe_messages(
+        schema: &Schema,
+        options: ConverterOptions,
+        previous: Option<&Codec>,
+    ) -> Result<(Codec, String), String> {
+        if !matches!(schema.kind, Kind::Struct(_)) {
+            return Err("Protobuf needs a struct with a schema".to_owned());
+        }
+        let previous = previous.and_then(|codec| codec.messages()?.first());
+        let text = protobuf::from_model(schema, options.declares_optionals, previous)?;
+        let messages = MessageCodec::parse(&text)?;
+        Ok((Codec(CodecKind::Protobuf(messages, MessageShape::Flat)), text))
     }
 
     /// Returns a codec that writes the Protobuf message with this name. A schema in another language has only one type,
@@ -243,6 +251,24 @@ impl Codec {
             }
             CodecKind::Protobuf(messages, shape) => messages.decode_named(*shape, body),
         }
+    }
+
+    /// The parts of a body that [`Codec::decode`] leaves out, as JSON. Only a JSON Schema allows such parts.
+    pub fn undeclared(&self, body: &[u8]) -> Option<String> {
+        let CodecKind::Json(_, mapping, ..) = &self.0 else {
+            return None;
+        };
+        let text = std::str::from_utf8(body).ok()?;
+        let text = text.trim_start_matches('\u{feff}').trim_ascii();
+        json::undeclared::undeclared(mapping, mapping.root(), text, &mut (1_000 + 8 * text.len()))
+    }
+
+    /// Converts a value of another schema to one of the mapping's root. Fields are matched by their names.
+    ///
+    /// # Errors
+    /// Names the value that the root has no field for, or that would change on the way.
+    pub fn project(&self, schema: &Schema, value: &Value) -> Result<Value, ValueError> {
+        projection::project(self.mapping(), self.mapping().root(), schema, value)
     }
 
     /// Appends the body for a value of the mapping's root.

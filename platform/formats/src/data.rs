@@ -204,7 +204,8 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// A struct, with values in the order of the schema's fields.
     Struct(Vec<Value>),
-    /// A number in JSON without a schema, of which both `Int` and `Float` would change a digit.
+    /// A number in JSON of which both `Int` and `Float` would change a digit. With a schema, only an
+    /// [unbounded](crate::mapping::mark::UNBOUNDED) integer is one.
     BigNumber(Str),
     /// A time in a record without a schema, for which Java has `java.util.Date`. Only Connect's transformations make one.
     Time(TimeKind, i64),

@@ -3,6 +3,7 @@
 //!
 //! [`data`] is the one model of schemas and values, that of Kafka Connect. A [`Codec`] maps a schema in [`avro`],
 //! [`json_schema`] or [`protobuf`] to that model as Confluent's converters do, and converts values in both directions.
+//! [`plain`] gives Connect those values in schemas without references.
 //! [`frame`] finds the id of a record's schema. [`json`] and [`csv`] need no registry. [`rules`] says which schemas Klamm may write with.
 //! [`java_regex`] and [`time`] have Java's regular expressions and date patterns. [`meter`] bounds the memory of values.
 
@@ -18,7 +19,9 @@ pub mod json;
 pub mod json_schema;
 pub mod mapping;
 pub mod meter;
+pub mod plain;
 pub mod postgres_time;
+mod projection;
 pub mod protobuf;
 pub mod rules;
 pub mod time;

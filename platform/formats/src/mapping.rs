@@ -10,16 +10,16 @@ use std::sync::Arc;
 use crate::data::{Kind, Schema, logical};
 
 /// The maximum number of nodes that [`SchemaMapping::tree`] creates.
-const NODES_MAX: usize = 100_000;
+pub(crate) const NODES_MAX: usize = 100_000;
 
 /// How deep [`SchemaMapping::tree`] nests.
-const DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 64;
 
 /// The name of a schema that refers to a definition. Its version holds the definition's index.
 const REFERENCE_NAME: &str = "klamm.mention";
 
 /// Parameters of schemas that only this crate's readers, writers and callers see. No record carries them, but for
-/// `NUMBER` in an expanded outbox payload.
+/// `NUMBER` in an expanded outbox payload and on an integer beyond 64 bits.
 pub mod mark {
     /// The prefix of all marks.
     pub(crate) const PREFIX: &str = "klamm.";
@@ -33,6 +33,8 @@ pub mod mark {
     pub const ENTRIES: &str = "klamm.entries";
     /// A number of 64 bits without a sign; the value has the same bits.
     pub const UNSIGNED: &str = "klamm.unsigned";
+    /// An integer of any size. A value beyond 64 bits is a [`BigNumber`](crate::data::Value::BigNumber).
+    pub const UNBOUNDED: &str = "klamm.unbounded";
     /// A string with any JSON, where the schema gives no type.
     pub const JSON: &str = "klamm.json";
     /// A string with a time; the parameter is JSON Schema's `format`, which is `date-time` or `date`.
@@ -84,47 +86,11 @@ impl SchemaMapping {
     /// # Errors
     /// Fails if the schema is recursive or too large.
     pub fn tree(&self, schema: &Schema) -> Result<Schema, String> {
-        self.expand(schema, &mut Vec::new(), &mut { NODES_MAX })
-    }
-
-    fn expand<'a>(
-        &'a self,
-        type_ref: &'a Schema,
-        inside: &mut Vec<&'a Schema>,
-        left: &mut usize,
-    ) -> Result<Schema, String> {
-        let own = self.resolve(type_ref);
-        if inside.iter().any(|outer| std::ptr::eq(*outer, own)) {
-            let name = own.name.as_deref().unwrap_or("a type");
-            return Err(format!(
-                "{name} contains itself, which a schema of Connect cannot"
-            ));
-        }
-        if inside.len() > DEPTH_MAX || *left == 0 {
-            return Err(format!(
-                "it has more than {DEPTH_MAX} levels or {NODES_MAX} parts"
-            ));
-        }
-        *left -= 1;
-        inside.push(own);
-        let mut tree = own.clone();
-        let mut inner = |schema| self.expand(schema, inside, left).map(Arc::new);
-        match (&own.kind, &mut tree.kind) {
-            (Kind::Array(items), kind) => *kind = Kind::Array(inner(items)?),
-            (Kind::Map(keys, values), kind) => *kind = Kind::Map(inner(keys)?, inner(values)?),
-            (Kind::Struct(fields), Kind::Struct(expanded)) => {
-                for (field, expanded) in fields.iter().zip(expanded) {
-                    expanded.schema = inner(&field.schema)?;
-                }
-            }
-            _ => {}
-        }
-        inside.pop();
-        tree.optional = type_ref.optional;
-        tree.default.clone_from(&type_ref.default);
-        tree.parameters
-            .retain(|(name, _)| !name.starts_with(mark::PREFIX));
-        Ok(tree)
+        crate::plain::whole_tree(self, schema).ok_or_else(|| {
+            format!(
+                "a record in it contains itself, or it has more than {DEPTH_MAX} levels or {NODES_MAX} parts"
+            )
+        })
     }
 }
 
@@ -190,6 +156,15 @@ impl Schema {
     /// Adds a [`mark`].
     pub(crate) fn marked(self, mark: &str) -> Schema {
         self.with(mark, "")
+    }
+
+    /// A copy without its own [`mark`]s.
+    pub(crate) fn without_marks(&self) -> Schema {
+        let mut plain = self.clone();
+        plain
+            .parameters
+            .retain(|(name, _)| !name.starts_with(mark::PREFIX));
+        plain
     }
 
     /// How many units of a time make a millisecond.

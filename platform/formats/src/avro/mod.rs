@@ -22,7 +22,7 @@ pub use parse::parse;
 const NAMESPACE: &str = "io.confluent.connect.avro";
 
 /// The name of the model's struct for a union of several types: exactly one of its fields has a value.
-const UNION: &str = "io.confluent.connect.avro.Union";
+pub(crate) const UNION: &str = "io.confluent.connect.avro.Union";
 
 /// The precision of a decimal whose schema in the model has none.
 const PRECISION: i32 = 64;
@@ -213,6 +213,36 @@ impl Schema {
         let root = self.node(self.root);
         let is_record = matches!(root.kind, Kind::Record { .. });
         root.name.as_ref().filter(|_| is_record).map(Name::full)
+    }
+
+    /// The paths of the records or fields that read the one at this path of another schema, by its name or by an alias.
+    /// A path is a record's full name, and for a field a dot and its name.
+    pub fn paths_with_alias(&self, path: &str, is_field: bool) -> Vec<String> {
+        let (record, field) = path.rsplit_once('.').filter(|_| is_field).unwrap_or((path, ""));
+        let mut paths = Vec::new();
+        for (id, node) in self.nodes.iter().enumerate() {
+            let (Kind::Record { fields, .. }, Some(name)) = (&node.kind, &node.name) else {
+                continue;
+            };
+            // A reader takes a record of another namespace for its own, if that is the outermost one.
+            let is_moved = id == self.root && record.rsplit('.').next() == Some(name.simple.as_str());
+            if !is_moved
+                && !node
+                    .aliases
+                    .iter()
+                    .chain([name])
+                    .any(|name| name.full() == record)
+            {
+                continue;
+            }
+            if !is_field {
+                paths.push(name.full());
+            }
+            let readers = (fields.iter())
+                .filter(|own| own.name == field || own.aliases.iter().any(|alias| alias == field));
+            paths.extend(readers.map(|own| format!("{}.{}", name.full(), own.name)));
+        }
+        paths
     }
 
     /// The index of the outermost type.

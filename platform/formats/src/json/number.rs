@@ -43,6 +43,13 @@ pub fn lossless_double(text: &str) -> Option<f64> {
     is_lossless.then_some(number)
 }
 
+/// Whether the number that `serde_json` has read from a text prints with other digits, or as a double in place of an
+/// integer beyond 64 bits.
+pub(crate) fn is_rounded(read: &serde_json::Number, text: &str) -> bool {
+    let is_long_integer = !is_fraction(text) && text.len() > DOUBLE_DIGITS_MAX;
+    read.is_f64() && (is_long_integer || !significant_digits(&read.to_string()).eq(significant_digits(text)))
+}
+
 /// A number as a value that is written with the same digits again.
 pub(super) fn exact_value(text: &str) -> Value {
     // An integer would lose the sign of -0.

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::dialect::{DecimalFormat, Dialect, ONE_OF};
-use super::raw;
+use super::{number, raw};
 use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
 use crate::error::{DecodeBudget, ValueError, convert_each};
@@ -287,7 +287,7 @@ impl Reader<'_> {
     }
 }
 
-pub(super) fn is_union(schema: &Schema) -> bool {
+pub(crate) fn is_union(schema: &Schema) -> bool {
     schema.has(mark::UNION) || schema.is(ONE_OF)
 }
 
@@ -295,7 +295,11 @@ fn scalar(schema: &Schema, text: &str) -> Option<Value> {
     Some(match schema.kind {
         Kind::Boolean => Value::Boolean(text.parse().ok()?),
         Kind::Int64 if schema.has(mark::UNSIGNED) => Value::Int(text.parse::<u64>().ok()?.cast_signed()),
-        Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64 => Value::Int(parse_integer(text)?),
+        Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64 => match parse_integer(text) {
+            Some(number) => Value::Int(number),
+            None if schema.has(mark::UNBOUNDED) => unbounded_integer(text)?,
+            None => return None,
+        },
         Kind::Float32 | Kind::Float64 => Value::Float(match text {
             "\"NaN\"" => f64::NAN,
             "\"Infinity\"" => f64::INFINITY,
@@ -322,6 +326,21 @@ fn parse_integer(text: &str) -> Option<i64> {
         .split_once('.')
         .filter(|(_, zeros)| zeros.bytes().all(|digit| digit == b'0'));
     digits.map_or(text, |(digits, _)| digits).parse().ok()
+}
+
+/// Parses an integer of any size, and also accepts forms such as `1e3`.
+fn unbounded_integer(text: &str) -> Option<Value> {
+    // A few bytes with an exponent could stand for any number of digits.
+    let is_finite = || text.parse().is_ok_and(f64::is_finite);
+    if !number::is_number(text) || (text.contains(['e', 'E']) && !is_finite()) {
+        return None;
+    }
+    let digits = decimal::to_text(&decimal::from_text(text, 0)?, 0);
+    charge_items::<u8>(digits.len()).ok()?;
+    Some(match digits.parse() {
+        Ok(number) => Value::Int(number),
+        Err(_) => Value::BigNumber(digits.into()),
+    })
 }
 
 fn quote(text: &str) -> String {

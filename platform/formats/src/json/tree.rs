@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde::ser::{Error as _, Serialize, SerializeMap, SerializeSeq, Serializer};
 use serde_json::Number;
+use serde_json::value::RawValue;
 
+use super::number::is_rounded;
 use super::raw;
 
 /// A JSON value.
@@ -22,6 +24,8 @@ pub enum Json {
     Bool(bool),
     /// A whole or a decimal number.
     Number(Number),
+    /// A number that a double would change, as it was written. Only [`Json::parse_exact`] makes one.
+    Digits(String),
     /// Text.
     String(String),
     /// Values in order.
@@ -63,28 +67,42 @@ impl Json {
         serde_json::from_str(text)
     }
 
+    /// Like [`Json::parse`], but no number loses a digit when it is written again.
+    ///
+    /// # Errors
+    /// Those of [`Json::parse`].
+    pub fn parse_exact(text: &str) -> Result<Json, serde_json::Error> {
+        let mut json = Json::parse(text)?;
+        json.reread_doubles(text.trim_ascii(), &|number, text| {
+            is_rounded(number, text).then(|| Json::Digits(text.to_owned()))
+        });
+        Ok(json)
+    }
+
     /// Like [`Json::parse`], but each fraction becomes the nearest double, which `serde_json` may miss by a bit. Schemas
     /// are not read this way, since the text of a registered one must not change.
     pub(crate) fn parse_data(text: &str) -> Result<Json, serde_json::Error> {
         let mut json = Json::parse(text)?;
-        json.correct_doubles(text.trim_ascii());
+        json.reread_doubles(text.trim_ascii(), &|_, text| {
+            Number::from_f64(text.parse().ok()?).map(Json::Number)
+        });
         Ok(json)
     }
 
-    /// Reads the doubles again from the text of this value.
-    fn correct_doubles(&mut self, text: &str) {
+    /// Replaces each double by what `reread` makes of it and its text. `text` is that of this value.
+    fn reread_doubles(&mut self, text: &str, reread: &dyn Fn(&Number, &str) -> Option<Json>) {
         if !self.has_double() {
             return;
         }
         match self {
             Json::Number(number) => {
-                if let Some(nearest) = text.parse::<f64>().ok().and_then(Number::from_f64) {
-                    *number = nearest;
+                if let Some(replacement) = reread(number, text) {
+                    *self = replacement;
                 }
             }
             Json::Array(elements) => {
                 for (element, text) in elements.iter_mut().zip(raw::elements(text).unwrap_or_default()) {
-                    element.correct_doubles(text);
+                    element.reread_doubles(text, reread);
                 }
             }
             Json::Object(members) => {
@@ -93,11 +111,11 @@ impl Json {
                 texts.extend(raw::members(text).unwrap_or_default());
                 for (name, member) in members {
                     if let Some(text) = texts.get(name.as_str()) {
-                        member.correct_doubles(text);
+                        member.reread_doubles(text, reread);
                     }
                 }
             }
-            Json::Null | Json::Bool(_) | Json::String(_) => {}
+            Json::Null | Json::Bool(_) | Json::Digits(_) | Json::String(_) => {}
         }
     }
 
@@ -106,7 +124,7 @@ impl Json {
             Json::Number(number) => number.is_f64(),
             Json::Array(elements) => elements.iter().any(Json::has_double),
             Json::Object(members) => members.iter().any(|(_, member)| member.has_double()),
-            Json::Null | Json::Bool(_) | Json::String(_) => false,
+            Json::Null | Json::Bool(_) | Json::Digits(_) | Json::String(_) => false,
         }
     }
 
@@ -177,6 +195,10 @@ impl Serialize for Json {
             Json::Null => serializer.serialize_unit(),
             Json::Bool(value) => serializer.serialize_bool(*value),
             Json::Number(number) => number.serialize(serializer),
+            Json::Digits(digits) => {
+                let raw: &RawValue = serde_json::from_str(digits).map_err(S::Error::custom)?;
+                raw.serialize(serializer)
+            }
             Json::String(text) => serializer.serialize_str(text),
             Json::Array(elements) => {
                 let mut sequence = serializer.serialize_seq(Some(elements.len()))?;

@@ -125,6 +125,9 @@ impl Writer<'_> {
                     None => self.null(type_ref),
                 };
             }
+            (Value::BigNumber(digits), Some(Kind::Int64)) if has(mark::UNBOUNDED) => {
+                out.extend(digits.bytes())
+            }
             (value, Some(kind)) => {
                 return Err(format!("{} where the schema wants {}", value.kind(), kind.name()).into());
             }

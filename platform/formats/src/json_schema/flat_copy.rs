@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 use regex::RegexBuilder;
 use serde_json::{Map, Value, json};
 
+use super::long_numbers::LongNumbers;
 use super::own_checks::{OWN_CHECKS_MAX, OwnCheck, format_of, number_limits};
 use super::resources::{ResourceIndex, SchemaResource, split_fragment};
 use super::string_formats::{FormatRule, rule_of};
@@ -106,6 +107,8 @@ pub(crate) struct SchemaFlattener<'a> {
     /// The index of each check, by a text that only equal checks have.
     check_indexes: BTreeMap<String, usize>,
     pub skipped: Option<String>,
+    /// Those of the documents. The caller adds them.
+    pub long_numbers: LongNumbers,
 }
 
 impl<'a> SchemaFlattener<'a> {
@@ -125,6 +128,7 @@ impl<'a> SchemaFlattener<'a> {
             checks: Vec::new(),
             check_indexes: BTreeMap::new(),
             skipped: None,
+            long_numbers: LongNumbers::default(),
         }
     }
 
@@ -311,7 +315,7 @@ impl<'a> SchemaFlattener<'a> {
         let is_draft_4 = matches!(self.draft, Draft::V4);
         if let Some(limits) = subschema
             .as_object()
-            .and_then(|keywords| number_limits(keywords, is_draft_4))
+            .and_then(|keywords| number_limits(keywords, &self.long_numbers, is_draft_4))
         {
             cost.steps += NUMBER_STEPS;
             replaced.extend([

@@ -7,6 +7,7 @@
 mod compatibility;
 mod flat_copy;
 mod from_model;
+mod long_numbers;
 mod own_checks;
 mod resources;
 mod string_formats;
@@ -145,8 +146,10 @@ pub struct Schema {
 /// # Errors
 /// The first error.
 pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<Schema, String> {
-    let json = Json::parse(text).map_err(|error| error.to_string())?;
-    let mut documents = vec![(String::new(), json.clone())];
+    // The stored text keeps every digit. Compatibility is decided with doubles, as in Confluent's registry.
+    let json = Json::parse_exact(text).map_err(|error| error.to_string())?;
+    let rounded = Json::parse(text).map_err(|error| error.to_string())?;
+    let mut documents = vec![(String::new(), rounded)];
     for (name, text) in references {
         let json = Json::parse(text).map_err(|error| format!("{name}: {error}"))?;
         documents.push(((*name).to_owned(), json));

@@ -11,8 +11,9 @@ use std::sync::{Arc, LazyLock};
 
 use bigdecimal::{BigDecimal, Zero};
 use boon::{Format, InstanceToken, SchemaIndex, Schemas, ValidationError};
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
 
+use super::long_numbers::LongNumbers;
 use crate::ValueError;
 use crate::java_regex::{JavaRegex, StepLimit};
 
@@ -29,8 +30,8 @@ pub(crate) enum OwnCheck {
     Format(String, fn(&str) -> bool),
     /// The format `regex`.
     PatternSyntax,
-    /// `multipleOf` and the bounds, each with its keyword.
-    Number(Vec<(&'static str, Number)>),
+    /// `multipleOf` and the bounds, each with its keyword and its digits.
+    Number(Vec<(&'static str, String)>),
     /// `patternProperties` and `additionalProperties`, with the indexes of their subschemas.
     Members {
         patterns: Vec<(Arc<JavaRegex>, usize)>,
@@ -50,6 +51,8 @@ pub(crate) struct CheckedSchemas {
 /// The validation that a thread is running.
 struct ActiveValidation {
     schemas: Arc<CheckedSchemas>,
+    /// Those of the value.
+    long_numbers: LongNumbers,
     pattern_steps: StepLimit,
     /// A search that was cut off is no mismatch, which `not` would turn into a success.
     is_cut_off: Cell<bool>,
@@ -61,12 +64,18 @@ thread_local! {
 
 impl CheckedSchemas {
     /// Runs a validation in which Java's patterns may take this many steps; `None` if they need more.
-    pub(crate) fn run<T>(self: &Arc<Self>, pattern_steps: usize, validate: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn run<T>(
+        self: &Arc<Self>,
+        pattern_steps: usize,
+        long_numbers: &LongNumbers,
+        validate: impl FnOnce() -> T,
+    ) -> Option<T> {
         if self.checks.is_empty() {
             return Some(validate());
         }
         let active = Rc::new(ActiveValidation {
             schemas: Arc::clone(self),
+            long_numbers: long_numbers.clone(),
             pattern_steps: StepLimit::new(pattern_steps),
             is_cut_off: Cell::new(false),
         });
@@ -87,7 +96,9 @@ impl ActiveValidation {
                 Err(format!("'{text:.100}' is not a valid {name}").into())
             }
             (OwnCheck::PatternSyntax, Value::String(text)) => self.check_syntax(text),
-            (OwnCheck::Number(limits), Value::Number(number)) => check_number(limits, number),
+            (OwnCheck::Number(limits), _) if let Some(digits) = self.long_numbers.digits(value) => {
+                check_number(limits, &digits)
+            }
             (
                 OwnCheck::Members {
                     patterns,
@@ -134,9 +145,10 @@ impl ActiveValidation {
 /// multiple of 0.01, and knows only its draft's form of an exclusive bound.
 pub(crate) fn number_limits(
     keywords: &Map<String, Value>,
+    long_numbers: &LongNumbers,
     is_draft_4: bool,
-) -> Option<Vec<(&'static str, Number)>> {
-    let number = |keyword: &str| keywords.get(keyword)?.as_number().cloned();
+) -> Option<Vec<(&'static str, String)>> {
+    let number = |keyword: &str| keywords.get(keyword).filter(|value| value.is_number());
     let mut limits = Vec::from_iter(number("multipleOf").map(|factor| ("multipleOf", factor)));
     let mut is_needed = !limits.is_empty();
     for (bound, exclusive) in [("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")] {
@@ -146,17 +158,21 @@ pub(crate) fn number_limits(
         limits.extend(number(bound).map(|limit| (if is_exclusive { exclusive } else { bound }, limit)));
         limits.extend(number(exclusive).map(|limit| (exclusive, limit)));
     }
-    let is_large = |limit: &Number| {
-        limit
-            .as_f64()
-            .is_some_and(|limit| limit.abs() >= EXACT_DOUBLE_MAX)
+    let is_inexact = |limit: &Value| {
+        long_numbers.has(limit)
+            || limit
+                .as_f64()
+                .is_some_and(|limit| limit.abs() >= EXACT_DOUBLE_MAX)
     };
-    (is_needed || limits.iter().any(|(_, limit)| is_large(limit))).then_some(limits)
+    is_needed |= limits.iter().any(|(_, limit)| is_inexact(limit));
+    let with_digits = limits
+        .into_iter()
+        .filter_map(|(keyword, limit)| Some((keyword, long_numbers.digits(limit)?)));
+    is_needed.then(|| with_digits.collect())
 }
 
-fn check_number(limits: &[(&str, Number)], number: &Number) -> Result<(), ValueError> {
-    // A double prints as the shortest decimal that stands for it, which is what its sender wrote.
-    let exact = |number: &Number| number.to_string().parse::<BigDecimal>().unwrap_or_default();
+fn check_number(limits: &[(&str, String)], number: &str) -> Result<(), ValueError> {
+    let exact = |digits: &str| digits.parse::<BigDecimal>().unwrap_or_default();
     let value = exact(number);
     for (keyword, written) in limits {
         let limit = exact(written);

@@ -136,7 +136,7 @@ impl<'a> Mapper<'a> {
             ("integer", "int8") => Schema::new(Kind::Int8),
             ("integer", "int16") => Schema::new(Kind::Int16),
             ("integer", "int32") => Schema::new(Kind::Int32),
-            ("integer", _) => Schema::new(Kind::Int64),
+            ("integer", _) => Schema::new(Kind::Int64).marked(mark::UNBOUNDED),
             ("number", "bytes") => Schema::new(Kind::Bytes).marked(mark::NUMBER),
             ("number", "float32") => Schema::new(Kind::Float32),
             ("number", _) => Schema::new(Kind::Float64),

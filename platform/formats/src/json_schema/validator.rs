@@ -12,6 +12,7 @@ use boon::{Compiler, Draft, SchemaIndex, Schemas, SchemeUrlLoader};
 use serde_json::{Map, Value, json};
 
 use super::flat_copy::{SchemaFlattener, SubschemaCost, Target, URL, reference};
+use super::long_numbers::LongNumbers;
 use super::own_checks::{CheckedSchemas, OwnCheck, first_cause, format_of};
 use crate::ValueError;
 use crate::meter::{charge_bytes, charge_json_tree};
@@ -110,6 +111,9 @@ impl CompiledSchema {
         let declared = documents[0].1["$schema"].as_str().and_then(Draft::from_url);
         let draft = declared.unwrap_or(Draft::V7);
         let mut flattener = SchemaFlattener::new(&documents, draft);
+        for ((_, document), (_, text)) in documents.iter().zip(texts) {
+            flattener.long_numbers.add(document, text);
+        }
         flattener.index_of(0, &documents[0].1);
         let (mut definitions, mut costs) = (Map::new(), Vec::new());
         while let Some(&(scope, subschema)) = flattener.found.get(costs.len()) {
@@ -192,15 +196,19 @@ impl CompiledSchema {
             )
         })?;
         let (schemas, search_steps) = (&self.checked.schemas, SEARCH_STEPS_PER_STEP * allowed);
-        let is_valid = self
-            .checked
-            .run(search_steps, || schemas.validate(&value, self.quick).is_ok());
+        let mut long_numbers = LongNumbers::default();
+        if (self.checked.checks.iter()).any(|check| matches!(check, OwnCheck::Number(_))) {
+            long_numbers.add(&value, text);
+        }
+        let is_valid = self.checked.run(search_steps, &long_numbers, || {
+            schemas.validate(&value, self.quick).is_ok()
+        });
         if is_valid.ok_or_else(|| format!("matching its patterns takes more than {allowed} steps"))? {
             return Ok(());
         }
         let is_cheap = allowed - left <= EXPLAINED_STEPS_MAX;
         let explain = || Some(first_cause(&schemas.validate(&value, self.root).err()?));
-        let cause = is_cheap.then(|| self.checked.run(search_steps, explain).flatten());
+        let cause = is_cheap.then(|| self.checked.run(search_steps, &long_numbers, explain).flatten());
         Err(cause.flatten().unwrap_or_else(|| "it is not valid".into()))
     }
 

@@ -1,12 +1,23 @@
-//! Describes a struct of the model in a `.proto` file, as Confluent's converter does. Fields are numbered in their order.
+//! Describes a struct of the model in a `.proto` file, as Confluent's converter does. Fields are numbered in their order,
+//! unless an earlier version of their message has given them numbers.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
+
+use prost_reflect::MessageDescriptor;
 
 use super::well_known::{DATE, DECIMAL, TIME, TIMESTAMP};
 use crate::data::{Kind, Schema, logical};
 
-/// A file whose first message is this struct.
-pub(crate) fn from_model(schema: &Schema, optionals: bool) -> Result<String, String> {
+/// Protobuf keeps these numbers for itself.
+const OWN_NUMBERS: Range<u32> = 19_000..20_000;
+
+/// A file whose first message is this struct. `previous` is the last version of that message.
+pub(crate) fn from_model(
+    schema: &Schema,
+    optionals: bool,
+    previous: Option<MessageDescriptor>,
+) -> Result<String, String> {
     let mut names: Vec<String> = schema
         .name
         .as_deref()
@@ -19,7 +30,7 @@ pub(crate) fn from_model(schema: &Schema, optionals: bool) -> Result<String, Str
         optionals,
         imports: BTreeSet::new(),
     };
-    let message = file.message(&name, schema)?;
+    let message = file.message(&name, schema, previous)?;
     let mut text = "syntax = \"proto3\";\n".to_owned();
     if !names.is_empty() {
         text.push_str(&format!("package {};\n", names.join(".")));
@@ -32,7 +43,8 @@ pub(crate) fn from_model(schema: &Schema, optionals: bool) -> Result<String, Str
     Ok(text + &message)
 }
 
-fn identifier(name: &str) -> String {
+/// A name as Protobuf allows it.
+pub(crate) fn identifier(name: &str) -> String {
     let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     if name.starts_with(|letter: char| !letter.is_ascii_digit()) {
         name
@@ -41,18 +53,64 @@ fn identifier(name: &str) -> String {
     }
 }
 
+/// The number of each field, and the numbers that no field may take again. A reader with an older version would take such
+/// a field for the one that is gone.
+fn field_numbers(schema: &Schema, previous: Option<&MessageDescriptor>) -> (Vec<u32>, Vec<Range<u32>>) {
+    let old_fields = Vec::from_iter(previous.into_iter().flat_map(MessageDescriptor::fields));
+    let mut reserved = Vec::from_iter(previous.into_iter().flat_map(MessageDescriptor::reserved_ranges));
+    let mut last = old_fields.iter().map(|field| field.number()).max().unwrap_or(0);
+    let mut numbers = Vec::with_capacity(schema.fields().len());
+    for field in schema.fields() {
+        let known = previous.and_then(|message| message.get_field_by_name(&identifier(&field.name)));
+        if known.is_none() {
+            last += 1;
+            while let Some(taken) = reserved
+                .iter()
+                .chain([&OWN_NUMBERS])
+                .find(|range| range.contains(&last))
+            {
+                last = taken.end;
+            }
+        }
+        numbers.push(known.map_or(last, |known| known.number()));
+    }
+    let old_numbers = old_fields.iter().map(|field| field.number());
+    let dropped = old_numbers.filter(|number| !numbers.contains(number));
+    reserved.extend(dropped.map(|number| number..number + 1));
+    reserved.sort_by_key(|range| range.start);
+    (numbers, reserved)
+}
+
+/// A struct within another, with the name of its message and the last version of that.
+type NestedMessage<'a> = (String, &'a Schema, Option<MessageDescriptor>);
+
 struct ProtoBuilder {
     optionals: bool,
     imports: BTreeSet<&'static str>,
 }
 
 impl ProtoBuilder {
-    fn message(&mut self, name: &str, schema: &Schema) -> Result<String, String> {
+    fn message(
+        &mut self,
+        name: &str,
+        schema: &Schema,
+        previous: Option<MessageDescriptor>,
+    ) -> Result<String, String> {
         let mut text = format!("message {name} {{\n");
         let mut nested = Vec::new();
-        for (number, field) in (1..).zip(schema.fields()) {
+        let (numbers, reserved) = field_numbers(schema, previous.as_ref());
+        for range in reserved {
+            text.push_str(&match range.len() {
+                1 => format!("reserved {};\n", range.start),
+                _ => format!("reserved {} to {};\n", range.start, range.end - 1),
+            });
+        }
+        for (number, field) in numbers.into_iter().zip(schema.fields()) {
+            let previous = previous
+                .as_ref()
+                .and_then(|outer| message_of_field(outer, &field.name));
             let mut kind = |part| {
-                self.kind(part, schema, &mut nested)
+                self.kind(part, schema, previous.as_ref(), &mut nested)
                     .map_err(|problem| format!("field {}: {problem}", field.name))
             };
             let (kind, single) = match &field.schema.kind {
@@ -74,8 +132,8 @@ impl ProtoBuilder {
                 self.options(single)
             ));
         }
-        for (name, schema) in nested {
-            text.push_str(&self.message(&name, schema)?);
+        for (name, schema, previous) in nested {
+            text.push_str(&self.message(&name, schema, previous)?);
         }
         Ok(text + "}\n")
     }
@@ -85,7 +143,8 @@ impl ProtoBuilder {
         &mut self,
         schema: &'a Schema,
         outer: &Schema,
-        nested: &mut Vec<(String, &'a Schema)>,
+        previous: Option<&MessageDescriptor>,
+        nested: &mut Vec<NestedMessage<'a>>,
     ) -> Result<String, String> {
         let mut imported = |file, name| {
             self.imports.insert(file);
@@ -102,15 +161,15 @@ impl ProtoBuilder {
                 return Err("Protobuf has no lists or maps directly inside others".to_owned());
             }
             (Kind::Struct(_), name) => {
-                if let Some((name, _)) = nested.iter().find(|(_, known)| *known == schema) {
+                if let Some((name, ..)) = nested.iter().find(|(_, known, _)| *known == schema) {
                     return Ok(name.clone());
                 }
                 let mut name = identifier(name.rsplit('.').next().unwrap_or(name));
                 // Fields and nested messages share their names.
-                while outer.position(&name).is_some() || nested.iter().any(|(known, _)| *known == name) {
+                while outer.position(&name).is_some() || nested.iter().any(|(known, ..)| *known == name) {
                     name.push_str(&(nested.len() + 1).to_string());
                 }
-                nested.push((name.clone(), schema));
+                nested.push((name.clone(), schema, previous.cloned()));
                 return Ok(name);
             }
             (kind, _) => kind.name(),
@@ -138,4 +197,14 @@ impl ProtoBuilder {
             entries.collect::<Vec<_>>().join(", ")
         )
     }
+}
+
+/// The message that a field has: as its value, or as those of its list or map.
+fn message_of_field(outer: &MessageDescriptor, name: &str) -> Option<MessageDescriptor> {
+    let kind = outer.get_field_by_name(&identifier(name))?.kind();
+    let message = kind.as_message()?;
+    if message.is_map_entry() {
+        return message.map_entry_value_field().kind().as_message().cloned();
+    }
+    Some(message.clone())
 }

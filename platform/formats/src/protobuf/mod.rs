@@ -26,7 +26,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 
 pub use compatibility::incompatibilities;
-pub(crate) use from_model::from_model;
+pub(crate) use from_model::{from_model, identifier};
 pub use messages::MessageCodec;
 pub use numbers::with_exponents;
 pub use to_model::MessageShape;
@@ -278,6 +278,33 @@ impl Schema {
         let mut names = Vec::new();
         add(&self.resolved.message_type, self.resolved.package(), &mut names);
         names
+    }
+
+    /// The path in a `later` file of the field that has this one's message and number. Paths are those of
+    /// [`Schema::with_tags`].
+    pub fn renamed_field(&self, path: &str, later: &Schema) -> Option<String> {
+        let (message, name) = path.rsplit_once('.')?;
+        let number = self
+            .fields_of(message)?
+            .iter()
+            .find(|field| field.name() == name)?
+            .number();
+        let renamed = later
+            .fields_of(message)?
+            .iter()
+            .find(|field| field.number() == number)?;
+        Some(format!("{message}.{}", renamed.name()))
+    }
+
+    fn fields_of(&self, path: &str) -> Option<&[FieldDescriptorProto]> {
+        let mut messages = &self.written.message_type;
+        let mut fields = None;
+        for name in path.split('.') {
+            let message = messages.iter().find(|message| message.name() == name)?;
+            messages = &message.nested_type;
+            fields = Some(&message.field[..]);
+        }
+        fields
     }
 
     /// Lets `visit` read and change the tags of each message and field, and returns the file's text afterwards. `visit`

@@ -2,24 +2,26 @@
 
 use std::sync::Arc;
 
-use crate::data::{Data, Kind, Schema, Value, logical};
+use crate::data::{Kind, Schema, Value, logical};
 use crate::json::JsonConverter;
+use crate::plain::PlainSchema;
 use crate::{Codec, ConverterOptions, SchemaType};
 
-fn codec(language: SchemaType, text: &str) -> Codec {
+pub(super) fn codec(language: SchemaType, text: &str) -> Codec {
     Codec::parse(language, text, &[], ConverterOptions::default()).unwrap()
 }
 
-fn bytes(codec: &Codec, json: &str) -> Result<Vec<u8>, String> {
+pub(super) fn bytes(codec: &Codec, json: &str) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     codec.encode_json(json, &mut out)?;
     Ok(out)
 }
 
 /// A body as a sink with Kafka's JsonConverter writes it.
-fn in_connect(codec: &Codec, body: &[u8]) -> Result<String, String> {
+pub(super) fn in_connect(codec: &Codec, body: &[u8]) -> Result<String, String> {
     let (schema, value) = codec.decode(&body.to_vec().into())?;
-    let data = Data::new(codec.mapping().tree(schema)?.into(), value);
+    let mut plain = PlainSchema::new(codec.mapping(), schema);
+    let data = plain.convert((codec.mapping(), schema), value, body, codec.undeclared(body))?;
     let json = JsonConverter::new(false).with(true, false).write(&data)?;
     Ok(String::from_utf8(json.unwrap().into()).unwrap())
 }
@@ -146,7 +148,7 @@ fn many_nulls_are_read_but_few_bytes_never_become_very_many_values() {
 }
 
 #[test]
-fn a_record_that_contains_itself_is_read_to_a_limit_but_has_no_schema_in_connect() {
+fn a_record_that_contains_itself_is_read_to_a_limit_and_is_json_in_connect() {
     let avro = r#"{"type":"record","name":"L","fields":[{"name":"next","type":["null","L"]}]}"#;
     let json = r##"{"title":"L","properties":{"next":{"anyOf":[{"$ref":"#"},{"$ref":"#"}]}}}"##;
     let protobuf = "syntax = 'proto3'; message L { L next = 1; }";
@@ -163,11 +165,8 @@ fn a_record_that_contains_itself_is_read_to_a_limit_but_has_no_schema_in_connect
                 codec.to_json(&body.clone().into()).unwrap().matches('{').count(),
                 21
             );
-            assert!(
-                in_connect(&codec, &body)
-                    .unwrap_err()
-                    .contains("L contains itself")
-            );
+            let plain = in_connect(&codec, &body).unwrap();
+            assert!(plain.matches(r#"{\"next\":"#).count() >= 19, "{plain}");
             assert!(bytes(&codec, &nested(5000)).is_err());
         }
         assert!(

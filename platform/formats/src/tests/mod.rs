@@ -8,3 +8,4 @@ mod examples;
 mod numbers;
 mod random;
 mod reflection;
+mod shapes;
