@@ -7,6 +7,7 @@ use klamm_protocol::Str;
 use klamm_support::sync::lock;
 
 use super::cast_value::cast;
+use super::hidden_fields::HiddenFields;
 use super::struct_mapping::{FieldSource, MappingCache};
 use super::transformation::{RecordSide, Transform, TransformOptions};
 use crate::ConnectError;
@@ -64,30 +65,22 @@ pub(crate) fn reshaped(
 #[derive(Debug)]
 pub(crate) struct ReplaceField {
     side: RecordSide,
-    include: Vec<String>,
-    exclude: Vec<String>,
+    include: HiddenFields,
+    exclude: HiddenFields,
     renames: Vec<(String, String)>,
     shapes: MappingCache,
 }
 
 impl ReplaceField {
     pub(crate) fn from_options(options: &TransformOptions) -> Result<ReplaceField, ConnectError> {
-        let either = |now: &str, before: &str| {
-            let list = options.list(now);
-            if list.is_empty() {
-                options.list(before)
-            } else {
-                list
-            }
-        };
         let rename = |pair: String| match pair.split_once(':') {
             Some((from, to)) => Ok((from.trim().to_owned(), to.trim().to_owned())),
             None => Err(options.fault("renames", "OLD:NEW is wanted")),
         };
         Ok(ReplaceField {
             side: options.side()?,
-            include: either("include", "whitelist"),
-            exclude: either("exclude", "blacklist"),
+            include: HiddenFields::from_options(options, &["include", "whitelist"]),
+            exclude: HiddenFields::from_options(options, &["exclude", "blacklist"]),
             renames: options
                 .list("renames")
                 .into_iter()
@@ -99,8 +92,7 @@ impl ReplaceField {
 
     /// The new name of a field; `None` to drop it.
     fn name<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        let listed = |list: &[String]| list.iter().any(|listed| listed == name);
-        if listed(&self.exclude) || !(self.include.is_empty() || listed(&self.include)) {
+        if self.exclude.has(name) || !(self.include.names.is_empty() || self.include.has(name)) {
             return None;
         }
         let renamed = self.renames.iter().find(|(from, _)| from == name);
@@ -111,7 +103,13 @@ impl ReplaceField {
 impl Transform for ReplaceField {
     fn apply(&self, mut record: Record) -> Result<Option<Record>, ConnectError> {
         let data = std::mem::take(self.side.select(&mut record));
+        self.exclude.check_value(&data)?;
+        if data.schema.is_none() {
+            self.include.check_value(&data)?;
+        }
         let shape = |schema: &Schema| {
+            self.exclude.check_schema(schema)?;
+            self.include.check_schema(schema)?;
             let fields = schema.fields().iter().enumerate();
             let kept = fields.filter_map(|(at, field)| {
                 let name = self.name(&field.name)?.to_owned();
@@ -137,7 +135,7 @@ impl Transform for ReplaceField {
 #[derive(Debug)]
 pub(crate) struct MaskField {
     side: RecordSide,
-    fields: Vec<String>,
+    fields: HiddenFields,
     replacement: Option<String>,
     shapes: MappingCache,
 }
@@ -147,7 +145,7 @@ impl MaskField {
         options.required("fields")?;
         Ok(MaskField {
             side: options.side()?,
-            fields: options.list("fields"),
+            fields: HiddenFields::from_options(options, &["fields"]),
             replacement: options.get("replacement").map(str::to_owned),
             shapes: MappingCache::default(),
         })
@@ -172,22 +170,21 @@ impl MaskField {
 impl Transform for MaskField {
     fn apply(&self, mut record: Record) -> Result<Option<Record>, ConnectError> {
         let data = std::mem::take(self.side.select(&mut record));
+        self.fields.check_value(&data)?;
         let shape = |schema: &Schema| {
+            self.fields.check_schema(schema)?;
             let field_source = |(at, field): (usize, &Field)| {
-                let field_source = match self.fields.contains(&field.name) {
-                    true => FieldSource::Masked {
-                        at,
-                        mask: self.mask(&field.schema.kind)?,
-                    },
-                    false => FieldSource::Path(vec![at]),
-                };
-                Ok((field.clone(), field_source))
+                if !self.fields.has(&field.name) {
+                    return Ok((field.clone(), FieldSource::Path(vec![at])));
+                }
+                let mask = self.mask(&field.schema.kind)?;
+                Ok((field.clone(), FieldSource::Masked { at, mask }))
             };
             schema.fields().iter().enumerate().map(field_source).collect()
         };
         let schemaless = |mut entries: Vec<(Value, Value)>| {
             for (key, value) in &mut entries {
-                if self.fields.iter().any(|field| named(key, field)) {
+                if self.fields.names.iter().any(|field| named(key, field)) {
                     let kind = match value {
                         Value::Null => continue,
                         Value::Boolean(_) => Kind::Boolean,

@@ -3,12 +3,14 @@
 //! [`Transforms`] is the chain with its predicates. `fields` changes keys and values, `route` topics, `headers`
 //! headers, `cast` types, and `times` the type of a time. `now` adds the current time. `tombstones` is Confluent's.
 //! `unwrap`, `outbox`, `logical_table` and `timezone` are Debezium's. `classes` lists all.
+//! `hidden_fields` checks the names of the fields that are to be hidden.
 
 mod cast;
 mod cast_value;
 mod classes;
 mod fields;
 mod headers;
+mod hidden_fields;
 mod json_expander;
 mod logical_table;
 mod now;
