@@ -57,6 +57,7 @@ def test_the_ports_pass_to_a_node_of_the_same_cluster(reader):
         "kafka.topic": "users",
         "quickstart": "users",
         "max.interval": 500,
+        "value.converter": "org.apache.kafka.connect.json.JsonConverter",
         "value.converter.schemas.enable": False,
     }
     reader.wait(f"curl {JSON} -X PUT localhost:8083/connectors/users/config -d '{json.dumps(connector)}'")

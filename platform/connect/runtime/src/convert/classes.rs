@@ -128,7 +128,7 @@ const REGISTRY: &[NameRule] = &[
     ),
     NameRule::without_effect(
         "latest.compatibility.strict id.compatibility.strict",
-        "schemas always come from the records",
+        "each record is checked against the registered schema",
     ),
     NameRule::without_effect(
         "schema.registry.ssl.truststore.type schema.registry.ssl.keystore.type",
@@ -147,7 +147,7 @@ const REGISTRY: &[NameRule] = &[
     NameRule::refused("ignore.default.for.nullables", "null stays null").unless(&["true"]),
     NameRule::refused(
         "use.schema.id use.latest.with.metadata",
-        "schemas always come from the records",
+        "a schema comes from the records, or with use.latest.version from their subject",
     )
     .unless(&["-1"]),
     NameRule::refused(
@@ -203,9 +203,10 @@ pub fn review(raw_config: &RawConfig, role: &str) -> Vec<ConfigFinding> {
         Some((_, tables, rows)) => names::review(tables, rows, &options),
         None if class.is_empty() => {
             let reason =
-                format!("it counts only together with {role}; the worker's converter is used as it is");
-            let ignored = |name| ConfigFinding::new(name, SupportLevel::Unknown, reason.clone());
-            options.into_keys().map(ignored).collect()
+                format!("set {role} too, as the worker's converter takes no settings from a connector");
+            let set = options.into_iter().filter(|(_, value)| !value.trim().is_empty());
+            set.map(|(name, _)| ConfigFinding::new(name, SupportLevel::Refused, reason.clone()))
+                .collect()
         }
         None if class.contains("${") => Vec::new(),
         None => {

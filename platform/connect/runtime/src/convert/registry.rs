@@ -72,9 +72,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "use.latest.version",
         Type::Boolean,
         "false",
-        "Schemas always come from the records here.",
-    )
-    .one_of(&["false"]),
+        "With auto.register.schemas=false, whether records are written with their subject's latest schema.",
+    ),
     Setting::new(
         "key.subject.name.strategy",
         Type::Class,

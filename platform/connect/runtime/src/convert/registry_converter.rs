@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::plain::PlainSchema;
 use klamm_formats::rules::{self, RuleSet};
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
 use klamm_support::sync::lock;
@@ -73,6 +74,7 @@ pub(crate) struct RegistryConverter {
     language: SchemaType,
     options: ConverterOptions,
     api: Api,
+    is_key: bool,
     registry: tokio::sync::Mutex<Registry>,
     read: Mutex<BTreeMap<SchemaRef, Arc<ReaderSchema>>>,
     written: TopicSchemaCache<Arc<WriterSchema>>,
@@ -81,8 +83,18 @@ pub(crate) struct RegistryConverter {
 /// The requests that the registry understands.
 #[derive(Debug)]
 enum Api {
-    Confluent { suffix: &'static str, registers: bool },
+    Confluent(SchemaChoice),
     Apicurio(apicurio_api::Api),
+}
+
+/// Which schema of its subject a value is written with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SchemaChoice {
+    /// Its own, which is registered if the subject lacks it.
+    Register,
+    /// Its own, which the subject must have.
+    LookUp,
+    Latest,
 }
 
 /// The id by which a record refers to its schema.
@@ -126,7 +138,7 @@ impl<T: Clone> TopicSchemaCache<T> {
 struct ReaderSchema {
     codec: Codec,
     /// Connect's schemas for the records that values have had, by name: a file of Protobuf has several.
-    schemas: Mutex<BTreeMap<Option<String>, Arc<Schema>>>,
+    schemas: Mutex<BTreeMap<Option<String>, PlainSchema>>,
 }
 
 /// A registered schema.
@@ -134,12 +146,18 @@ struct ReaderSchema {
 pub(super) struct WriterSchema {
     pub id: i64,
     codec: Codec,
+    /// Whether the codec has other fields than the values, or has them in another order.
+    needs_projection: bool,
 }
 
 impl WriterSchema {
     /// Appends a value to the bytes that name its schema.
     pub(crate) fn encode(&self, data: &Data, mut bytes: Vec<u8>) -> Result<Bytes, ConnectError> {
-        let encoded = self.codec.encode(&data.value, &mut bytes);
+        let encoded = match data.schema.as_ref().filter(|_| self.needs_projection) {
+            Some(schema) => (self.codec.project(schema, &data.value))
+                .and_then(|value| self.codec.encode(&value, &mut bytes)),
+            None => self.codec.encode(&data.value, &mut bytes),
+        };
         encoded.map_err(|fault| ConnectError::Record(fault.into()))?;
         Ok(bytes.into())
     }
@@ -156,6 +174,13 @@ impl RegistryConverter {
         is_key: bool,
     ) -> Result<RegistryConverter, ConnectError> {
         let is_protobuf = language == SchemaType::Protobuf;
+        let choice = if settings.flag("auto.register.schemas") {
+            SchemaChoice::Register
+        } else if settings.flag("use.latest.version") {
+            SchemaChoice::Latest
+        } else {
+            SchemaChoice::LookUp
+        };
         Ok(RegistryConverter {
             language,
             options: ConverterOptions {
@@ -164,10 +189,8 @@ impl RegistryConverter {
                 has_numeric_decimals: language == SchemaType::Json
                     && settings.text("decimal.format").eq_ignore_ascii_case("NUMERIC"),
             },
-            api: Api::Confluent {
-                suffix: if is_key { "key" } else { "value" },
-                registers: settings.flag("auto.register.schemas"),
-            },
+            api: Api::Confluent(choice),
+            is_key,
             registry: Registry::from_settings(settings)?.into(),
             read: Mutex::default(),
             written: TopicSchemaCache::default(),
@@ -180,6 +203,8 @@ impl RegistryConverter {
             language: SchemaType::Avro,
             options: ConverterOptions::default(),
             api: Api::Apicurio(api),
+            // Apicurio's requests name the part themselves.
+            is_key: false,
             registry: registry.into(),
             read: Mutex::default(),
             written: TopicSchemaCache::default(),
@@ -229,12 +254,18 @@ impl RegistryConverter {
             .decode(body)
             .map_err(|fault| ConnectError::Record(fault.into()))?;
         let mapping = read.codec.mapping();
-        let (name, mut schemas) = (&mapping.resolve(own).name, lock(&read.schemas));
-        if !schemas.contains_key(name) {
-            let tree = mapping.tree(own).map_err(|problem| unreadable(key, &problem))?;
-            schemas.insert(name.clone(), Arc::new(tree));
-        }
-        Ok(Data::new(Arc::clone(&schemas[name]), value))
+        // A key must stay equal to the same key with further members.
+        let rest = (!self.is_key).then(|| read.codec.undeclared(body)).flatten();
+        let name = &mapping.resolve(own).name;
+        let mut schemas = lock(&read.schemas);
+        let plain = match schemas.get_mut(name) {
+            Some(plain) => plain,
+            None => schemas
+                .entry(name.clone())
+                .or_insert(PlainSchema::new(mapping, own)),
+        };
+        let data = plain.convert((mapping, own), value, body, rest);
+        data.map_err(|fault| ConnectError::Record(fault.into()))
     }
 
     async fn schema(&self, key: SchemaRef) -> Result<Arc<ReaderSchema>, ConnectError> {
@@ -249,26 +280,8 @@ impl RegistryConverter {
             SchemaRef::Confluent(guid) => registry.request(&format!("/schemas/guids/{guid}"), None).await?,
             SchemaRef::Apicurio(id) => id.schema(registry).await?,
         };
-        let (language, own) = (
-            response["schemaType"].as_str().unwrap_or("AVRO"),
-            self.language.name(),
-        );
-        if language != own {
-            return Err(unreadable(key, &format!("it is in {language}, and not in {own}")));
-        }
-        let references = self.references(registry, key, &response).await?;
-        let references: Vec<_> = references
-            .iter()
-            .map(|(name, text)| (name.as_str(), text.as_str()))
-            .collect();
-        let codec = Codec::parse(
-            self.language,
-            response["schema"].as_str().unwrap_or_default(),
-            &references,
-            self.options,
-        );
         let read = Arc::new(ReaderSchema {
-            codec: codec.map_err(|problem| unreadable(key, &problem))?,
+            codec: self.parse(registry, key, &response, self.options).await?,
             schemas: Mutex::default(),
         });
         let mut known = lock(&self.read);
@@ -277,6 +290,28 @@ impl RegistryConverter {
         }
         known.insert(key, Arc::clone(&read));
         Ok(read)
+    }
+
+    /// The codec for a schema in a response of the registry.
+    async fn parse(
+        &self,
+        registry: &mut Registry,
+        key: SchemaRef,
+        response: &serde_json::Value,
+        options: ConverterOptions,
+    ) -> Result<Codec, ConnectError> {
+        let language = response["schemaType"].as_str().unwrap_or("AVRO");
+        let own = self.language.name();
+        if language != own {
+            return Err(unreadable(key, &format!("it is in {language}, and not in {own}")));
+        }
+        let references = self.references(registry, key, response).await?;
+        let references: Vec<_> = references
+            .iter()
+            .map(|(name, text)| (name.as_str(), text.as_str()))
+            .collect();
+        let text = response["schema"].as_str().unwrap_or_default();
+        Codec::parse(self.language, text, &references, options).map_err(|problem| unreadable(key, &problem))
     }
 
     /// The names and texts of all schemas that one refers to, each after those that it refers to itself.
@@ -313,7 +348,7 @@ impl RegistryConverter {
                 ));
             }
             let response = match &self.api {
-                Api::Confluent { .. } => {
+                Api::Confluent(_) => {
                     let (subject, version) = (escaped(&text(&reference["subject"])), &reference["version"]);
                     let path = format!("/subjects/{subject}/versions/{version}?deleted=true");
                     registry.request(&path, None).await?
@@ -342,29 +377,122 @@ impl RegistryConverter {
         if let Some(written) = self.written.get(topic, schema) {
             return Ok(Some(written));
         }
-        let (codec, text) =
-            Codec::describe(self.language, schema, self.options).map_err(ConnectError::Record)?;
         let registry = &mut *self.registry.lock().await;
-        let id = match &self.api {
-            Api::Confluent { suffix, registers } => {
-                let body = serde_json::json!({ "schema": text, "schemaType": language }).to_string();
-                let versions = if *registers { "/versions" } else { "" };
-                let subject = format!("{topic}-{suffix}");
-                let path = format!("/subjects/{}{versions}", escaped(&subject));
-                let response = registry
-                    .request(&path, Some(PostRequest::new(KIND, body)))
-                    .await?;
-                let id = response["id"].as_i64().ok_or_else(no_id)?;
-                check_rules(registry, &subject, id, response).await?;
-                id
+        let subject = format!("{topic}-{}", if self.is_key { "key" } else { "value" });
+        let written = match &self.api {
+            Api::Confluent(SchemaChoice::Latest) => {
+                Box::pin(self.latest_writer(registry, &subject, schema)).await?
             }
-            Api::Apicurio(api) => api.id_of(registry, topic, &text).await?,
+            Api::Confluent(choice) => Box::pin(self.own_writer(registry, &subject, schema, *choice)).await?,
+            Api::Apicurio(api) => {
+                let (codec, text) = self.describe(schema)?;
+                WriterSchema {
+                    id: api.id_of(registry, topic, &text).await?,
+                    codec,
+                    needs_projection: false,
+                }
+            }
         };
-        Ok(Some(self.written.insert(
-            topic,
-            schema,
-            Arc::new(WriterSchema { id, codec }),
-        )))
+        Ok(Some(self.written.insert(topic, schema, Arc::new(written))))
+    }
+
+    fn describe(&self, schema: &Arc<Schema>) -> Result<(Codec, String), ConnectError> {
+        Codec::describe(self.language, schema, self.options).map_err(ConnectError::Record)
+    }
+
+    /// Registers the schema that values have in Connect, or looks it up.
+    async fn own_writer(
+        &self,
+        registry: &mut Registry,
+        subject: &str,
+        schema: &Arc<Schema>,
+        choice: SchemaChoice,
+    ) -> Result<WriterSchema, ConnectError> {
+        let (mut codec, mut text) = self.describe(schema)?;
+        let mut needs_projection = false;
+        let registers = choice == SchemaChoice::Register;
+        if registers
+            && self.language == SchemaType::Protobuf
+            && let Some(latest) = latest_version(registry, subject).await?
+            && latest["schemaType"] == self.language.name()
+        {
+            let previous = self.parse_version(registry, &latest).await?;
+            let renumbered = Codec::describe_messages(schema, self.options, Some(&previous));
+            let renumbered = renumbered.map_err(ConnectError::Record)?;
+            needs_projection = renumbered.1 != text;
+            (codec, text) = renumbered;
+        }
+        let body = serde_json::json!({ "schema": text, "schemaType": self.language.name() }).to_string();
+        let versions = if registers { "/versions" } else { "" };
+        let path = format!("/subjects/{}{versions}", escaped(subject));
+        let response = registry
+            .request(&path, Some(PostRequest::new(KIND, body)))
+            .await?;
+        let id = response["id"].as_i64().ok_or_else(no_id)?;
+        check_rules(registry, subject, id, response).await?;
+        Ok(WriterSchema {
+            id,
+            codec,
+            needs_projection,
+        })
+    }
+
+    /// The subject's latest schema, as it is when values of this `schema` first come.
+    async fn latest_writer(
+        &self,
+        registry: &mut Registry,
+        subject: &str,
+        schema: &Schema,
+    ) -> Result<WriterSchema, ConnectError> {
+        // These are no faults of one record: `errors.tolerance=all` would drop them all.
+        let latest = latest_version(registry, subject).await?.ok_or_else(|| {
+            ConnectError::Refused(format!(
+                "use.latest.version needs a schema under the subject {subject}: register one, and restart the task"
+            ))
+        })?;
+        let codec = match self.parse_version(registry, &latest).await {
+            Err(ConnectError::Record(problem)) => return Err(ConnectError::Refused(problem)),
+            parsed => parsed?,
+        };
+        let id = latest["id"].as_i64().ok_or_else(no_id)?;
+        check_rules(registry, subject, id, latest).await?;
+        // A file of Protobuf has several messages. Without one of the value's name, the first is meant.
+        let codec = (schema.name.as_deref())
+            .and_then(|name| codec.choose(name).ok())
+            .unwrap_or(codec);
+        Ok(WriterSchema {
+            id,
+            codec: codec.in_microseconds().unwrap_or(codec),
+            needs_projection: true,
+        })
+    }
+
+    /// The codec that writes with a version of a subject.
+    async fn parse_version(
+        &self,
+        registry: &mut Registry,
+        version: &serde_json::Value,
+    ) -> Result<Codec, ConnectError> {
+        let id = version["id"].as_i64().and_then(|id| id.try_into().ok());
+        let key = SchemaRef::Confluent(SchemaKey::Id(id.ok_or_else(no_id)?));
+        // A source's value has the members of a `oneof` among its other fields.
+        let options = ConverterOptions {
+            flattens_one_ofs: true,
+            ..self.options
+        };
+        self.parse(registry, key, version, options).await
+    }
+}
+
+/// `None` if the subject has no version.
+async fn latest_version(
+    registry: &mut Registry,
+    subject: &str,
+) -> Result<Option<serde_json::Value>, ConnectError> {
+    let path = format!("/subjects/{}/versions/latest", escaped(subject));
+    match registry.request(&path, None).await {
+        Err(ConnectError::Record(_)) => Ok(None),
+        response => response.map(Some),
     }
 }
 

@@ -109,7 +109,12 @@ pub(crate) fn review(raw_config: &RawConfig, is_in_broker: bool) -> Vec<ConfigFi
         }
     }
     for role in ["key.converter", "value.converter"] {
-        findings.extend(crate::convert::review(raw_config, role));
+        // Unlike a connector, a worker has a converter of its own without naming one.
+        let mut with_class = raw_config.clone();
+        with_class
+            .entry(role.to_owned())
+            .or_insert_with(|| "JsonConverter".to_owned());
+        findings.extend(crate::convert::review(&with_class, role));
     }
     findings
 }
