@@ -3,9 +3,13 @@
 //! During a transaction, the source already reads the next records. `source_transaction` decides whether they join it.
 //! After any error, the task restarts at the committed position, so `read_committed` consumers see each record once.
 //! If an old task is still running elsewhere, it can no longer write once its successor has begun.
+//! `refusals` leaves out the records that a broker refuses, if `errors.tolerance` allows that.
+
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
@@ -18,6 +22,8 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use self::refusals::is_record_or_topic_refusal;
+pub(super) use self::refusals::is_record_refusal;
 use super::owner::REQUEST;
 use super::pipeline::Pipeline;
 use super::producer_config::{self, TopicGroups};
@@ -86,6 +92,28 @@ struct ActiveTopic {
     began_unchecked: bool,
     /// The bytes of its records that may still share a batch with the next one.
     unflushed_bytes: usize,
+    awaits_first_record: bool,
+}
+
+impl ActiveTopic {
+    /// Counts a record, and returns whether it may share a batch with the earlier ones. A broker refuses a batch above the
+    /// topic's limit, even if each record fits.
+    fn add_to_batch(&mut self, record: &ProducerRecord, options: &ProducerOptions) -> bool {
+        let bytes_max = self.limits.and_then(|limits| limits.shared_bytes_max(options));
+        self.unflushed_bytes = self.unflushed_bytes.saturating_add(record.size_bytes());
+        let fits = bytes_max.is_none_or(|bytes_max| self.unflushed_bytes <= bytes_max);
+        if !fits {
+            self.unflushed_bytes = record.size_bytes();
+        }
+        fits
+    }
+}
+
+/// What a record of a poll has become.
+#[derive(Clone)]
+enum OutgoingItem {
+    Record(ProducerRecord),
+    StaleNotice { topic: Str, cause: String },
 }
 
 /// Writes for one task.
@@ -104,10 +132,26 @@ struct SourceWriter<'a> {
     transaction: SourceTransaction,
     /// The records in the open transaction.
     sent: u64,
+    /// Whether each poll has its own transaction, from which the records that a broker refuses are taken out.
+    sifts_refusals: bool,
 }
 
 /// Runs until the task is stopped.
 pub(crate) async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectError> {
+    while let AttemptEnd::RefusedRecord = attempt::<S>(&context).await? {
+        context.state.has_refused_records.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Why an attempt has ended without an error.
+enum AttemptEnd {
+    Stopped,
+    /// A broker has refused a record that the task may leave out. The source has to read its transaction's polls again.
+    RefusedRecord,
+}
+
+async fn attempt<S: Source>(context: &TaskContext) -> Result<AttemptEnd, ConnectError> {
     let settings = context.checked()?;
     // The same id as in Kafka. It does not depend on the worker, so each task has only one producer.
     let id = format!(
@@ -128,7 +172,7 @@ pub(crate) async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectEr
     let mut producer = TransactionalProducer::start(cluster.clone(), options.clone(), transactions).await?;
     producer.allow_records_up_to(record_bytes_max);
     let mut writer = SourceWriter {
-        context: &context,
+        context,
         cluster,
         pipeline: Pipeline::from_settings(&settings, &context.shared.options.defaults)?,
         producer,
@@ -139,27 +183,24 @@ pub(crate) async fn run<S: Source>(context: TaskContext) -> Result<(), ConnectEr
         memory: SourceMemory::new(),
         transaction,
         sent: 0,
+        sifts_refusals: context.state.has_refused_records.load(Ordering::Relaxed),
     };
     let mut stopping = context.stopping.clone();
     let ended = tokio::select! {
         result = copy::<S>(&settings, &mut writer) => result.map(|never| match never {}),
-        () = stopping.requested() => Ok(()),
+        () = stopping.requested() => Ok(AttemptEnd::Stopped),
     };
     // An open transaction would block readers until it times out. Without a response, that is what happens.
     let _ = writer.producer.abort().await;
     match ended {
-        Err(ConnectError::Kafka(error)) if is_record_refusal(&error) => {
+        Err(ConnectError::Kafka(error)) if is_record_or_topic_refusal(&error) && !writer.sifts_refusals => {
+            if writer.pipeline.tolerant {
+                return Ok(AttemptEnd::RefusedRecord);
+            }
             Err(Box::pin(writer.explain_refusal(error)).await)
         }
         ended => ended,
     }
-}
-
-pub(super) fn is_record_refusal(error: &klamm_client::Error) -> bool {
-    matches!(
-        error.code(),
-        Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::INVALID_RECORD | ErrorCode::INVALID_TIMESTAMP)
-    )
 }
 
 async fn copy<S: Source>(
@@ -210,13 +251,13 @@ async fn write_and_poll(
     polled: PollResult,
     source: &mut impl Source,
 ) -> Result<(Option<SourceOffsets>, PollResult), ConnectError> {
-    let has_backlog = source.has_backlog();
+    let may_join = source.has_backlog() && !writer.sifts_refusals;
     let (write_guard, write) = PendingWrite::begin();
     let (accepted_sender, accepted) = oneshot::channel();
     let writing = async {
         let _write_guard = write_guard;
         writer.send(polled).await?;
-        if let Some(wait) = writer.transaction.next_poll_wait(has_backlog, Instant::now())
+        if let Some(wait) = writer.transaction.next_poll_wait(may_join, Instant::now())
             && matches!(timeout(wait, accepted).await, Ok(Ok(true)))
         {
             return Ok(None);
@@ -244,70 +285,104 @@ impl SourceWriter<'_> {
         );
         self.transaction.add(&polled, Instant::now());
         let mut deliveries = Vec::<Delivery>::new();
+        let mut kept = Vec::new();
         for record in polled.records {
-            if let Some(cause) = stale_rows::cause(&record).map(str::to_owned) {
-                debug_assert!(has_notice, "the deliveries before a notice were kept");
-                Box::pin(self.publish_notice(record, &cause, &mut deliveries)).await?;
+            let items = self.prepare(record).await?.into_iter().flatten();
+            if self.sifts_refusals {
+                kept.extend(items);
                 continue;
             }
-            let truncation =
-                (has_notice && stale_rows::is_truncation(&record)).then(|| Box::new(record.clone()));
-            let Some(record) = self.pipeline.to_topic(record).await? else {
-                if let Some(event) = truncation {
-                    Box::pin(self.publish_notice(*event, stale_rows::DROPPED_TRUNCATION, &mut deliveries))
-                        .await?;
+            for item in items {
+                match item {
+                    OutgoingItem::Record(record) => {
+                        let delivery = self.write(record).await?;
+                        deliveries.extend(has_notice.then_some(delivery));
+                    }
+                    OutgoingItem::StaleNotice { topic, cause } => {
+                        debug_assert!(has_notice, "the deliveries before a notice were kept");
+                        // The topic's end has to be after the earlier records.
+                        self.producer.flush().await?;
+                        for delivery in deliveries.drain(..) {
+                            delivery.written().await?;
+                        }
+                        Box::pin(self.publish_notice(&topic, &cause)).await?;
+                    }
                 }
-                continue;
-            };
-            let new_topic = (!self.active_topics.contains_key(&record.topic)).then(|| record.topic.clone());
-            if let Some(topic) = &new_topic {
-                Box::pin(self.prepare_topic(topic)).await?;
             }
-            if self.pipeline.tolerant
-                && let Some(problem) = self.refusal(&record).await
-            {
-                self.pipeline.leave_out(&record.topic, Reason::REFUSED, problem)?;
-                continue;
-            }
-            let has_memory = self.memory.add(record.size_bytes());
-            let fits_batch = self.add_to_batch(&record);
-            if !has_memory || !fits_batch {
-                self.producer.flush().await?;
-                self.memory.release();
-            }
-            let delivery = self.producer.send(record).await?;
-            self.sent += 1;
-            deliveries.extend(has_notice.then_some(delivery));
-            // The record may have created its topic.
-            if let Some(name) = new_topic
-                && let Some(topic) = self
-                    .active_topics
-                    .get_mut(&name)
-                    .filter(|topic| topic.limits.is_none())
-            {
-                topic.limits = Box::pin(TopicLimits::read(&self.context.shared.cluster, &name)).await;
-            }
-            if let Some(event) = truncation {
-                Box::pin(self.publish_notice(*event, stale_rows::TRUNCATE_EVENT, &mut deliveries)).await?;
-            }
+        }
+        if !kept.is_empty() {
+            Box::pin(self.write_accepted(kept)).await?;
         }
         Ok(())
     }
 
-    /// Publishes a notice of stale rows for the topic of a record, behind the records that were sent.
-    async fn publish_notice(
-        &mut self,
-        record: Record,
-        cause: &str,
-        deliveries: &mut Vec<Delivery>,
-    ) -> Result<(), ConnectError> {
-        self.producer.flush().await?;
-        for delivery in deliveries.drain(..) {
-            delivery.written().await?;
+    /// Returns what is written for a record: the record unless it is left out, and then a notice of stale rows if it needs one.
+    async fn prepare(&mut self, record: Record) -> Result<[Option<OutgoingItem>; 2], ConnectError> {
+        if let Some(cause) = stale_rows::cause(&record).map(str::to_owned) {
+            return Ok([None, Some(self.notice_for(record, cause))]);
         }
+        let truncation = stale_rows::is_truncation(&record).then(|| Box::new(record.clone()));
+        let converted = self.convert(record).await?;
+        let cause = if converted.is_some() {
+            stale_rows::TRUNCATE_EVENT
+        } else {
+            stale_rows::DROPPED_TRUNCATION
+        };
+        let notice = truncation.map(|event| self.notice_for(*event, cause.to_owned()));
+        Ok([converted.map(OutgoingItem::Record), notice])
+    }
+
+    fn notice_for(&mut self, record: Record, cause: String) -> OutgoingItem {
         let topic = self.pipeline.topic_of(record);
-        if self.check_write_right(&topic).is_ok() {
-            self.context.shared.publish_stale_rows(&topic, cause).await?;
+        OutgoingItem::StaleNotice { topic, cause }
+    }
+
+    /// Converts a record, and prepares its topic. `None` if it is left out.
+    async fn convert(&mut self, record: Record) -> Result<Option<ProducerRecord>, ConnectError> {
+        let Some(record) = self.pipeline.to_topic(record).await? else {
+            return Ok(None);
+        };
+        let mut problem = None;
+        if !self.active_topics.contains_key(&record.topic) {
+            problem = Box::pin(self.prepare_or_refuse_topic(&record.topic)).await?;
+        }
+        if self.pipeline.tolerant && problem.is_none() {
+            problem = self.refusal(&record).await;
+        }
+        match problem {
+            Some(problem) => {
+                (self.pipeline.leave_out(&record.topic, Reason::REFUSED, problem)).map(|()| None)
+            }
+            None => Ok(Some(record)),
+        }
+    }
+
+    /// Adds a record to the transaction.
+    async fn write(&mut self, record: ProducerRecord) -> Result<Delivery, ConnectError> {
+        let has_memory = self.memory.add(record.size_bytes());
+        let topic = self.active_topics.get_mut(&record.topic);
+        let topic = topic.expect("the owner's right to a topic is checked before its first record");
+        let is_first = std::mem::take(&mut topic.awaits_first_record);
+        let unknown_topic = (is_first && topic.limits.is_none()).then(|| record.topic.clone());
+        if !topic.add_to_batch(&record, &self.options) || !has_memory {
+            self.producer.flush().await?;
+            self.memory.release();
+        }
+        let delivery = self.producer.send(record).await?;
+        self.sent += 1;
+        // The record may have created its topic.
+        if let Some(name) = unknown_topic
+            && let Some(topic) = self.active_topics.get_mut(&name)
+        {
+            topic.limits = Box::pin(TopicLimits::read(&self.context.shared.cluster, &name)).await;
+        }
+        Ok(delivery)
+    }
+
+    /// Writes a notice of stale rows for the present end of a topic.
+    async fn publish_notice(&self, topic: &Str, cause: &str) -> Result<(), ConnectError> {
+        if self.check_write_right(topic).is_ok() {
+            self.context.shared.publish_stale_rows(topic, cause).await?;
         }
         Ok(())
     }
@@ -347,41 +422,16 @@ impl SourceWriter<'_> {
         topic.limits?.refusal(record, codec, unix_ms())
     }
 
-    /// Counts a record, and returns whether it may share a batch with the earlier ones of its topic. A broker refuses a
-    /// batch above the topic's limit, even if each record fits.
-    fn add_to_batch(&mut self, record: &ProducerRecord) -> bool {
-        let topic = self.active_topics.get_mut(&record.topic);
-        let topic = topic.expect("the owner's right to a topic is checked before its first record");
-        let bytes_max = topic
-            .limits
-            .and_then(|limits| limits.shared_bytes_max(&self.options));
-        topic.unflushed_bytes = topic.unflushed_bytes.saturating_add(record.size_bytes());
-        let fits = bytes_max.is_none_or(|bytes_max| topic.unflushed_bytes <= bytes_max);
-        if !fits {
-            topic.unflushed_bytes = record.size_bytes();
-        }
-        fits
-    }
-
     /// Classifies a broker's refusal of a record. If the task has not known a topic's limits, as with a topic that the
     /// record has created, it starts again.
     async fn explain_refusal(&self, error: klamm_client::Error) -> ConnectError {
-        let mut undescribed = None;
         for (name, topic) in &self.active_topics {
-            match TopicLimits::read(&self.context.shared.cluster, name).await {
-                None => undescribed = Some(name),
-                limits if limits != topic.limits || topic.began_unchecked => {
-                    return ConnectError::Unavailable(error.to_string());
-                }
-                Some(_) => {}
+            let limits = TopicLimits::read(&self.context.shared.cluster, name).await;
+            if limits.is_some() && (limits != topic.limits || topic.began_unchecked) {
+                return ConnectError::Unavailable(error.to_string());
             }
         }
-        match undescribed.filter(|_| self.pipeline.tolerant) {
-            Some(name) => ConnectError::Refused(format!(
-                "{error}. To leave such a record out, the worker needs DESCRIBE_CONFIGS on the topic {name}"
-            )),
-            None => error.into(),
-        }
+        error.into()
     }
 
     /// Writes the position in Kafka's format: `["CONNECTOR",{PARTITION}]` and `{OFFSET}`.
@@ -429,6 +479,7 @@ impl SourceWriter<'_> {
             began_unchecked: limits.is_none(),
             read_at: Instant::now(),
             unflushed_bytes: 0,
+            awaits_first_record: true,
         };
         self.active_topics.insert(topic.clone(), active);
         Ok(())

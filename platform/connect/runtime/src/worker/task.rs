@@ -1,6 +1,7 @@
 //! The context of a task, and its supervision after errors.
 
 use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -66,6 +67,8 @@ pub(crate) struct TaskState {
     /// Held while the status is written, so that the last one in the topic is the present one.
     status_lock: tokio::sync::Mutex<()>,
     pub(super) save_signals: SaveSignals,
+    /// Whether a broker has refused a record of a source that tolerates errors.
+    pub(super) has_refused_records: AtomicBool,
 }
 
 impl Default for TaskState {
@@ -76,6 +79,7 @@ impl Default for TaskState {
             sink_warnings: Mutex::default(),
             status_lock: tokio::sync::Mutex::default(),
             save_signals: SaveSignals::default(),
+            has_refused_records: AtomicBool::new(false),
         }
     }
 }

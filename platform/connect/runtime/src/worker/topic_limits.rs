@@ -1,7 +1,7 @@
 //! [`TopicLimits`]: which records a topic refuses.
 //!
 //! A record that a broker refuses aborts the source's transaction with all other records. So a task that tolerates errors
-//! has to find such a record before it sends it.
+//! looks for such a record before it sends it, which is far cheaper than finding it afterwards.
 
 use klamm_client::admin::ConfigResource;
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
