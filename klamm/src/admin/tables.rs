@@ -59,7 +59,7 @@ pub(crate) fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Res
     tables.sort_by_cached_key(|table| {
         let has_problem = table.error.is_some()
             || table.has_new_rejects(now_ms)
-            || table.difference(now_ms).is_some()
+            || table.inconsistency.is_some()
             || has_diverged(table, now_ms);
         Reverse((has_problem, table.lag))
     });
@@ -97,7 +97,7 @@ pub(crate) fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Res
     })?;
     let help = "1 while a table with upserts differs from its source, as after a change of the primary key.";
     gauge("klamm_table_inconsistent", help, &|table| {
-        table.difference(now_ms).is_some().into()
+        table.inconsistency.is_some().into()
     })?;
     let help = "1 for a day after retention has outrun a table, or its topic has lost records that it has.";
     gauge("klamm_table_diverged", help, &|table| {
@@ -123,12 +123,19 @@ pub(crate) fn problems(
     }
     let differing = tables
         .iter()
-        .filter_map(|table| Some((&table.topic, table.difference(now_ms)?)));
-    for (topic, difference) in differing {
+        .filter_map(|table| Some((table, table.inconsistency.as_ref()?)));
+    for (table, difference) in differing {
         report(
             "KlammTableInconsistent",
-            format!("The table of {topic} differs from its source: {difference}."),
-            "The table goes on, but its older rows stay wrong until you do that. To keep them, run klamm table sync with --accept-differences.",
+            format!(
+                "The table of {} differs from its source: {difference}.",
+                table.topic
+            ),
+            if table.is_stopped {
+                "Readers get no further records until you do that. To go on with the rows as they are, run klamm table sync with --accept-differences."
+            } else {
+                "The table goes on, but its older rows stay wrong until you do that. To keep them, run klamm table sync with --accept-differences."
+            },
         );
     }
     for table in tables.iter().filter(|table| table.has_new_rejects(now_ms)) {
@@ -193,7 +200,7 @@ pub(crate) fn json(with_names: bool, may_read: &dyn Fn(&str) -> bool) -> Value {
             "name": table.name(), "topic": table.topic, "mode": table.mode.name(), "state": table.state(),
             "lag": table.lag, "rows": table.rows, "files": table.files, "bytes": table.bytes, "rejects": table.rejects,
             "location": table.location, "error": table.error,
-            "difference": table.difference(now_ms), "has_new_rejects": table.has_new_rejects(now_ms),
+            "difference": table.inconsistency, "has_new_rejects": table.has_new_rejects(now_ms),
             "can_infer_columns": table.can_infer_columns, "column_warnings": table.column_warnings,
             "account": account_json(&table.account, now_ms, may_read),
         })

@@ -164,6 +164,7 @@ impl PartConfig {
             let part = PlatformService {
                 limits: crate::process::memory_limit::fitted(self.part.limits.clone()),
                 probes: self.part.probes,
+                open_token: self.part.open_token.clone(),
                 work: Arc::clone(&self.part.work),
                 ..PlatformService::new(self.part.name, self.part.router.clone(), self.part.refuse)
             };

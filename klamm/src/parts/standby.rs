@@ -256,6 +256,7 @@ pub(crate) fn paused_in_standby(
         refuse,
         limits: first.limits,
         probes: first.probes,
+        open_token: None,
         router,
         work: Arc::new(move || {
             let work = with_instance(&watched, |instance| Some(Arc::clone(&instance.as_ref()?.work)));

@@ -183,10 +183,11 @@ fn open(config: &BrokerConfig, url: &str) -> Result<(Arc<dyn Store>, String), St
     let store = BucketStore(bucket::at(config, url)?, String::new());
     // Readers know Azure's store by another address.
     let account = setting(config, "klamm.storage.access.key.id").map(str::to_owned);
-    let for_readers = match (
-        url.strip_prefix("az://"),
-        account.or(std::env::var("AZURE_STORAGE_ACCOUNT_NAME").ok()),
-    ) {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let account = account
+        .or_else(|| variable("AZURE_STORAGE_ACCOUNT"))
+        .or_else(|| variable("AZURE_STORAGE_ACCOUNT_NAME"));
+    let for_readers = match (url.strip_prefix("az://"), account) {
         (Some(location), Some(account)) => {
             let (container, prefix) = location.split_at(location.find('/').unwrap_or(location.len()));
             format!("abfss://{container}@{account}.dfs.core.windows.net{prefix}")

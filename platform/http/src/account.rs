@@ -30,9 +30,6 @@ const DENIALS_PER_SECOND: u32 = 50;
 /// How often a connector or query checks that its owner still exists.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The beginning of a [`Credential::password_token`]. No JWT begins like this.
-const PASSWORD_TOKEN_PREFIX: &str = "password~";
-
 /// The end of each refusal that a login would avoid.
 pub(crate) const HOW_TO_LOG_IN: &str = "log in with `--user NAME:PASSWORD`, which curl and `klamm sql` take, or with a client's basic authentication";
 
@@ -55,21 +52,11 @@ impl Credential {
     pub fn from_header(header: &HeaderValue) -> Option<Credential> {
         let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
         let (scheme, token) = (scheme.to_ascii_lowercase(), token.trim());
-        match (scheme.as_str(), token.strip_prefix(PASSWORD_TOKEN_PREFIX)) {
-            ("bearer", None) => Some(Credential::Token(Secret::new(token))),
-            ("bearer", Some(encoded)) => Credential::from_base64(encoded),
-            ("basic", _) => Credential::from_base64(token),
+        match scheme.as_str() {
+            "bearer" => Some(Credential::Token(Secret::new(token))),
+            "basic" => Credential::from_base64(token),
             _ => None,
         }
-    }
-
-    /// A bearer token that stands for a name and a password, for clients that log in only by OAuth. It contains both,
-    /// like the header of basic authentication, so every node accepts it until the password changes.
-    pub fn password_token(name: &str, password: &str) -> String {
-        format!(
-            "{PASSWORD_TOKEN_PREFIX}{}",
-            STANDARD.encode(format!("{name}:{password}"))
-        )
     }
 
     fn from_base64(encoded: &str) -> Option<Credential> {

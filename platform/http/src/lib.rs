@@ -70,6 +70,9 @@ pub struct Settings {
     pub users: Option<Users>,
 }
 
+/// Changes the `Authorization` header of a request.
+pub type TokenOpener = Arc<dyn Fn(&mut axum::http::request::Parts) + Send + Sync>;
+
 /// A platform service: its routes, limits and shutdown hooks. Creating one costs almost nothing: its work begins with
 /// the first request.
 pub struct PlatformService {
@@ -84,6 +87,8 @@ pub struct PlatformService {
     /// Paths that need no login: an orchestrator's probes cannot log in. Their responses must reveal nothing
     /// sensitive.
     pub probes: &'static [&'static str],
+    /// Replaces a token that the service has granted by the credential that it stands for, before the login is checked.
+    pub open_token: Option<TokenOpener>,
     /// Its connectors or queries, for metrics and health.
     pub work: ListWork,
     /// Ends streaming responses, before the server waits for the other responses.
@@ -105,6 +110,7 @@ impl PlatformService {
             refuse,
             limits: Limits::default(),
             probes: &[],
+            open_token: None,
             work: Arc::new(Vec::new),
             close: Box::new(|| ()),
             stop: Box::pin(std::future::ready(())),

@@ -147,6 +147,7 @@ impl HttpServer {
             refuse: part.refuse,
             limits: part.limits,
             probes: part.probes,
+            open_token: part.open_token,
             users: settings.users.clone().filter(crate::Users::requires_login),
             accepted_users: settings.users,
             admission,

@@ -49,6 +49,7 @@ pub(crate) struct ServerState {
     pub refuse: fn(StatusCode, &str) -> Response<Body>,
     pub limits: Limits,
     pub probes: &'static [&'static str],
+    pub open_token: Option<crate::TokenOpener>,
     pub users: Option<Users>,
     /// Those, and the users whose login makes no other necessary.
     pub accepted_users: Option<Users>,
@@ -191,6 +192,9 @@ pub(crate) async fn handle_request(
         .contains_key(header::EXPECT)
         .then(|| body.size_hint().exact())
         .flatten();
+    if let Some(open_token) = &shared.open_token {
+        open_token(&mut head);
+    }
     let refusal = shared.screen(peer, certificate.clone(), &mut head).await;
     // A health check must not fail because of other requests from its address.
     let is_probe = shared.probes.contains(&head.uri.path());

@@ -87,7 +87,8 @@ impl Admin {
     }
 
     /// Requests a commit, and returns once the topic's table has all records that were written before. That waits for
-    /// transactions which were open then. The inner error says why the table lacks records.
+    /// transactions which were open then. It also returns a table that [is stopped](TableStatus::is_stopped). The inner
+    /// error says why the table lacks records.
     ///
     /// # Errors
     /// If the cluster does not respond, or refuses.
@@ -125,7 +126,7 @@ impl Admin {
             let lag = status_log::distance(&status.offsets, ends);
             // An older status may be that of a process that has ended, or of files that are gone.
             let is_fresh = requested_at.is_some_and(|requested_at| status.synced_request > requested_at);
-            if lag == 0 && is_fresh && status.state() == "running" {
+            if is_fresh && ((lag == 0 && status.state() == "running") || status.state() == "stopped") {
                 return Ok(Ok(TableStatus { lag, ..status }));
             }
             let is_late = !is_fresh && (is_mirror || began.elapsed() >= within.min(10 * POLL));
@@ -196,8 +197,8 @@ impl Admin {
         Ok(Ok(ErasureReport { table, earlier }))
     }
 
-    /// Syncs a table, and ends its alarms about the rows that it has then. The inner error says why that has not happened
-    /// in time.
+    /// Syncs a table, ends its alarms about the rows that it has then, and lets it go on if it has stopped. The inner error
+    /// says why that has not happened in time.
     ///
     /// # Errors
     /// If the cluster does not respond, or refuses.
@@ -206,8 +207,14 @@ impl Admin {
         topic: &Str,
         within: Duration,
     ) -> Result<Result<TableStatus, String>, Error> {
-        self.request(topic, "accept", within, |table| table.accepted_request)
-            .await
+        let began = Instant::now();
+        match self
+            .request(topic, "accept", within, |table| table.accepted_request)
+            .await?
+        {
+            Ok(_) => self.sync(topic, within.saturating_sub(began.elapsed())).await,
+            failed => Ok(failed),
+        }
     }
 
     /// Syncs a table, sends its writer a request, and waits until `last_done` has passed that request's offset.

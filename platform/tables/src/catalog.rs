@@ -42,13 +42,16 @@ struct Catalog {
 
 pub(crate) fn part(node: Arc<TableContext>, logins: CatalogLogins) -> PlatformService {
     let loads = Arc::new(Semaphore::new(LOADS_MAX));
-    let router = Router::new().route(login::PATH, post(login::grant_token).with_state(logins));
-    let router = router
-        .fallback(handle_request)
-        .with_state(Catalog { node, loads });
+    let grant_token = post(login::grant_token).with_state((Arc::clone(&node), logins));
+    let router = Router::new().route(login::PATH, grant_token);
+    let router = router.fallback(handle_request).with_state(Catalog {
+        node: Arc::clone(&node),
+        loads,
+    });
     PlatformService {
         // It checks the login in its body itself.
         probes: &[login::PATH],
+        open_token: Some(Arc::new(move |head| login::open_token(&node, head))),
         ..PlatformService::new("Iceberg catalog", router, refuse)
     }
 }
@@ -172,7 +175,7 @@ impl Catalog {
     }
 
     fn is_here(&self, table: &TableStatus) -> bool {
-        let here = self.node.folder(&table.folder);
+        let here = self.node.folder(table);
         here.is_ok_and(|here| here.url_of("rows") == table.location)
     }
 
@@ -180,7 +183,7 @@ impl Catalog {
         let turn = self.loads.acquire_owned().await;
         let read = move || {
             let _turn = turn;
-            let folder = self.node.folder(&table.folder)?;
+            let folder = self.node.folder(&table)?;
             let head = TableHead::read(&folder)?;
             let (folder, pointer) = match wants_rejects {
                 true => (

@@ -1,8 +1,9 @@
-//! Warns where a plain query would leave values out. Iceberg cannot change a column from `long` to `double`, so the
-//! first price with cents may get a second column. A table keeps its columns, so the warnings last too.
+//! Warns where a plain query would leave values out. A field whose values are numbers and texts has a column for each.
+//! A table keeps its columns, so the warnings last too.
 
 use std::collections::BTreeMap;
 
+use crate::column_moves::ColumnMoves;
 use crate::plain_json::{COLUMNS_MAX, is_rest};
 use crate::rows::RecordTranslator;
 use crate::schema::{Column, KAFKA};
@@ -12,7 +13,11 @@ use crate::shape::KEY;
 const NAMED_FIELDS_MAX: usize = 3;
 
 /// The warnings about a table's schema, each with its remedy.
-pub(crate) fn column_warnings(schema: &Column, translator: &RecordTranslator) -> Vec<String> {
+pub(crate) fn column_warnings(
+    schema: &Column,
+    moves: &ColumnMoves,
+    translator: &RecordTranslator,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut split_fields = Vec::new();
     // Only the columns of the record's value are checked.
@@ -20,7 +25,7 @@ pub(crate) fn column_warnings(schema: &Column, translator: &RecordTranslator) ->
         .children
         .iter()
         .filter(|column| ![KAFKA, KEY].contains(&&*column.name));
-    find_split_fields(&Vec::from_iter(of_values), "", &mut split_fields);
+    find_split_fields(&Vec::from_iter(of_values), moves, "", &mut split_fields);
     if !split_fields.is_empty() {
         if split_fields.len() > NAMED_FIELDS_MAX {
             let others = split_fields.split_off(NAMED_FIELDS_MAX);
@@ -49,14 +54,20 @@ pub(crate) fn column_warnings(schema: &Column, translator: &RecordTranslator) ->
     warnings
 }
 
-/// Adds a text such as `price and price_double` for each field with several columns, at any depth. `prefix` is the path
+/// Adds a text such as `price and price_string` for each field with several columns, at any depth. `prefix` is the path
 /// to `siblings`. Long names are cut, as the warning is part of every status.
-fn find_split_fields(siblings: &[&Column], prefix: &str, split_fields: &mut Vec<String>) {
+fn find_split_fields(
+    siblings: &[&Column],
+    moves: &ColumnMoves,
+    prefix: &str,
+    split_fields: &mut Vec<String>,
+) {
     let mut paths_by_field: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for column in siblings {
+    for column in siblings.iter().filter(|column| !moves.has_emptied(column)) {
         let path = format!("{prefix}{:.100}", column.name);
         find_split_fields(
             &Vec::from_iter(&column.children),
+            moves,
             &format!("{path}."),
             split_fields,
         );

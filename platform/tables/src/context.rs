@@ -12,6 +12,7 @@ use crate::external_catalog::ExternalCatalogOptions;
 use crate::registry::SchemaPolicy;
 use crate::status_log::{StatusLog, TableStatus, Topics};
 use crate::store::{Folder, Store};
+use crate::token::TokenKey;
 
 /// Looks up a topic's id by its name.
 pub type TopicIdLookup = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -45,6 +46,8 @@ pub(crate) struct TableContext {
     pub schema_policy: SchemaPolicy,
     /// The id that distinguishes this process from all others that write heads.
     pub writer: u64,
+    /// The key of the catalog's tokens, if the status topic has none for this node.
+    pub token_key: TokenKey,
     pub topics: watch::Sender<Topics>,
     pub status_log: watch::Sender<StatusLog>,
     /// Held during a merge, which takes much memory.
@@ -55,14 +58,38 @@ pub(crate) struct TableContext {
 }
 
 impl TableContext {
-    pub(crate) fn folder(&self, name: &str) -> Result<Folder, String> {
+    pub(crate) fn folder(&self, table: &TableStatus) -> Result<Folder, String> {
         let (store, url) = self.config.store.clone()?;
-        let path = String::new();
-        Ok(Folder { store, path, url }.child(name))
+        // Iceberg's paths are absolute, so a table that was begun with the store's own address keeps that.
+        let own_url =
+            azure_store_url(&url).filter(|own| table.location == format!("{own}/{}/rows", table.folder));
+        let root = Folder {
+            store,
+            path: String::new(),
+            url: own_url.unwrap_or(url),
+        };
+        Ok(root.child(&table.folder))
     }
 
     pub(crate) fn listed(&self) -> Vec<TableStatus> {
         let topics = self.topics.borrow().clone();
         self.status_log.borrow().listed(&topics, &*self.config.id_of)
+    }
+}
+
+/// The address in `klamm.table.url` for the one by which readers know a folder on Azure.
+fn azure_store_url(for_readers: &str) -> Option<String> {
+    let (container, location) = for_readers.strip_prefix("abfss://")?.split_once('@')?;
+    let prefix = location.find('/').map_or("", |at| &location[at..]);
+    Some(format!("az://{container}{prefix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_folder_on_azure_has_two_addresses() {
+        let own = super::azure_store_url("abfss://lake@shop.dfs.core.windows.net/tables/eu");
+        assert_eq!(own.as_deref(), Some("az://lake/tables/eu"));
+        assert_eq!(super::azure_store_url("s3://lake/a@b"), None);
     }
 }

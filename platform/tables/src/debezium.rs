@@ -11,6 +11,9 @@ const UNCHANGED: [&str; 3] = [
     "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==",
 ];
 
+/// Klamm's connectors give this header to a record with a placeholder whose row a later record deletes or replaces.
+pub(crate) const SUPERSEDED_HEADER: &str = "__klamm.superseded";
+
 /// The fields that the `source` of every connector has, and that tell an event from an application's own record.
 const SOURCE_FIELDS: [&str; 2] = ["connector", "ts_ms"];
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::{Request, Uri, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use klamm_support::oauth::{TokenError, TokenSource};
 use klamm_support::web::Client;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -16,6 +16,9 @@ use crate::iceberg::IcebergTable;
 use crate::metadata::LIST_BYTES;
 use crate::schema::{Column, ROW_ID};
 use crate::table::Table;
+
+/// A response has the table's whole metadata, which grows with its snapshots and schemas.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// The settings `klamm.table.catalog.*`.
 #[derive(Clone)]
@@ -169,12 +172,13 @@ async fn send(url: &str, token: Option<&str>, body: Option<String>) -> Result<(u
             .header(header::CONTENT_TYPE, "application/json");
     }
     let request = request.body(Full::new(body.unwrap_or_default().into()));
-    let response = Client::of(&url, None)?
-        .call(request.map_err(|error| error.to_string())?)
-        .await?;
+    let request = request.map_err(|error| error.to_string())?;
+    let (head, body) = Client::of(&url, None)?.stream(request).await?.into_parts();
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| format!("its response cannot be read: {error}"))?;
     Ok((
-        response.status().as_u16(),
-        serde_json::from_slice(response.body()).unwrap_or_default(),
+        head.status.as_u16(),
+        serde_json::from_slice(&body.to_bytes()).unwrap_or_default(),
     ))
 }
 

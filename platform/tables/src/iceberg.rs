@@ -37,7 +37,7 @@ pub(crate) struct IcebergTable {
     pub added: Vec<File>,
     pub removed: BTreeSet<String>,
     /// Whether the added files have other rows than the removed ones, unlike in a merge.
-    pub is_rolled_back: bool,
+    pub has_changed_rows: bool,
     /// Better metrics of committed files, by their names.
     counted: BTreeMap<String, FileMetrics>,
     /// The id of the schema to which the metrics of all committed files are adapted, if that is known.
@@ -58,7 +58,7 @@ impl IcebergTable {
             writer: None,
             added: Vec::new(),
             removed: BTreeSet::new(),
-            is_rolled_back: false,
+            has_changed_rows: false,
             counted: BTreeMap::new(),
             adapted_schema_id: None,
             staged: None,
@@ -205,9 +205,9 @@ impl IcebergTable {
         let updated = self.update_metrics();
         let (added, removed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.removed));
         let mut removals = Vec::new();
-        let is_rolled_back = std::mem::take(&mut self.is_rolled_back);
+        let has_changed_rows = std::mem::take(&mut self.has_changed_rows);
         let operation = match (only_adds, added.iter().any(|file| file.is_deletes)) {
-            (false, _) if is_rolled_back => "overwrite",
+            (false, _) if has_changed_rows => "overwrite",
             (false, _) => "replace",
             (true, true) => "overwrite",
             (true, false) => "append",

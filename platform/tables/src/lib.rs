@@ -2,7 +2,8 @@
 //! does not depend on the broker. The binary gives it a [`Store`], and passes [`Tables`] the topics that request a
 //! table.
 //!
-//! `table` is the state machine: `rows`, `shape` and `plain_json` map records, `index` finds the row of a key,
+//! `table` is the state machine: `rows`, `shape` and `plain_json` map records, `column_moves` keeps the values of a
+//! field in one column, `index` finds the row of a key,
 //! `key_shape` and `key_order` check that it can, `source_check` and `stale_rows` find changes of the source that have no
 //! events, `iceberg` writes the files, `maintenance` plans merges and expiry, and `head` commits. `writer` is the thread
 //! around it. Nodes share their tables' statuses through `status_log`, which `catalog` and [`Admin`] read.
@@ -13,6 +14,7 @@ mod admission;
 mod blocking;
 mod catalog;
 mod checkpoints;
+mod column_moves;
 mod column_warnings;
 mod columns;
 mod context;
@@ -49,6 +51,7 @@ mod table;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod token;
 mod writer;
 
 pub use admin::{Admin, ErasureReport};

@@ -1,21 +1,18 @@
-//! [`ColumnInference`]: gives the members of JSON without a schema their columns, and [`undeclared`]: finds the members
-//! that a JSON Schema leaves out. Both return what has no column as JSON, for the column [`REST`].
+//! [`ColumnInference`]: gives the members of JSON without a schema their columns. What has no column stays JSON, in the
+//! column [`REST`].
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use klamm_formats::data::{Kind, Schema, Value};
+use klamm_formats::data::Value;
 use klamm_formats::json::number::{is_fraction, is_number, printed_double};
 use klamm_formats::json::raw::{self, Members};
-use klamm_formats::mapping::{SchemaMapping, mark};
+use klamm_formats::json::undeclared::{JsonObject, REST};
 use klamm_formats::meter::{ValueMeter, charge_items, charge_push, charged_text};
 use klamm_support::memory::value_check;
 
 use crate::schema::{Column, KAFKA, Type, set};
 use crate::shape::{DEPTH_MAX, KEY, parse_date, parse_instant};
-
-/// The column with the JSON that fits no other.
-const REST: &str = "_rest";
 
 /// Stands for the field of [`REST`], so that a member with that name gets another column. Readers show it as a comment.
 const REST_FIELD: &str = "JSON that fits no other column";
@@ -31,8 +28,8 @@ pub(crate) const LOOKAHEAD: usize = 1_000;
 pub(crate) struct ColumnInference {
     /// The next values of the topic. They are searched only if a whole number needs a new column.
     upcoming: Vec<Bytes>,
-    /// The names of their members that have a fraction. JavaScript writes the price 10.00 as 10, and Iceberg cannot
-    /// change a column from long to double.
+    /// The names of their members that have a fraction. JavaScript writes the price 10.00 as 10, and a column that
+    /// changes from long to double costs a rewrite.
     fractional: BTreeSet<String>,
     /// About how many columns the table has; 0 before the first record.
     columns: i32,
@@ -225,81 +222,6 @@ pub(crate) fn put_rest(json: &str, schema: &mut Column, row: &mut Vec<Value>) ->
     });
     set(row, at, Value::text(json));
     found.is_none()
-}
-
-/// The members of a value that its schema does not declare, and the numbers of which a double loses digits, at their
-/// paths. A list or a map with one is returned whole. So is any value beyond the `budget`, as unions inside unions
-/// multiply the work.
-pub(crate) fn undeclared(
-    mapping: &SchemaMapping,
-    schema: &Schema,
-    text: &str,
-    budget: &mut usize,
-) -> Option<String> {
-    *budget = budget.saturating_sub(1 + text.len() / 64);
-    if *budget == 0 {
-        return Some(raw::compact(text));
-    }
-    let schema = mapping.resolve(schema);
-    let lacks_any = |schema: &Schema, texts: Vec<&str>, budget: &mut usize| {
-        let lacks = texts
-            .iter()
-            .any(|text| undeclared(mapping, schema, text, budget).is_some());
-        lacks.then(|| raw::compact(text))
-    };
-    match (&schema.kind, text.bytes().next()?) {
-        (Kind::Struct(branches), first @ (b'{' | b'[')) if schema.has(mark::UNION) => {
-            let is_alike = |branch: &&Schema| match mapping.resolve(branch).kind {
-                Kind::Array(_) => first == b'[',
-                Kind::Struct(_) | Kind::Map(..) => first == b'{',
-                _ => false,
-            };
-            let alike = branches.iter().map(|branch| &*branch.schema).filter(is_alike);
-            let mut rests = Vec::new();
-            for branch in alike {
-                rests.push(undeclared(mapping, branch, text, budget)?);
-            }
-            rests.into_iter().min_by_key(String::len)
-        }
-        (Kind::Struct(fields), b'{') => {
-            let mut rest = JsonObject::default();
-            for (name, text) in raw::members(text)? {
-                let inner = match fields.iter().find(|field| field.name == name) {
-                    Some(field) => undeclared(mapping, &field.schema, text, budget),
-                    None => Some(raw::compact(text)),
-                };
-                rest.add(&name, inner.as_deref());
-            }
-            rest.finish()
-        }
-        (Kind::Float64, b'-' | b'0'..=b'9') if printed_double(text).is_none() => Some(text.to_owned()),
-        (Kind::Array(items), b'[') => lacks_any(items, raw::elements(text)?, budget),
-        (Kind::Map(_, values), b'{') => {
-            let texts = raw::members(text)?.into_iter().map(|(_, text)| text);
-            lacks_any(values, texts.collect(), budget)
-        }
-        _ => None,
-    }
-}
-
-/// The text of an object, without its closing brace.
-#[derive(Default)]
-struct JsonObject(Vec<u8>);
-
-impl JsonObject {
-    fn add(&mut self, name: &str, json: Option<&str>) {
-        if let Some(json) = json {
-            self.0.push(if self.0.is_empty() { b'{' } else { b',' });
-            raw::write_string(&mut self.0, name);
-            self.0.push(b':');
-            self.0.extend(json.bytes());
-        }
-    }
-
-    /// `None` if it has no member.
-    fn finish(self) -> Option<String> {
-        (!self.0.is_empty()).then(|| format!("{}}}", String::from_utf8_lossy(&self.0)))
-    }
 }
 
 /// Whether a value is null, `[]` or `{}`, which say nothing about a column's type.

@@ -102,14 +102,15 @@ struct DecodedValue {
     schema: (usize, bool),
     /// The bytes after the schema's id.
     body: Bytes,
+    /// The members of a value that its JSON Schema does not declare.
+    rest: Option<String>,
 }
 
 /// A record's value.
 enum RecordValue<'a> {
     /// A tombstone, or a change event that deletes its row.
     Null,
-    /// With the members of plain JSON that the schema does not declare.
-    Typed(DecodedValue, Option<String>),
+    Typed(DecodedValue),
     /// An object without a schema.
     Object(raw::Members<'a>),
     /// Other JSON without a schema.
@@ -141,6 +142,10 @@ pub(crate) struct RecordTranslator {
     /// The ids that the keys of change events without a schema would have with their times in other units. The caller
     /// takes them.
     pub rescaled_ids: Vec<RowId>,
+    /// For the fields whose columns are to take their names at the next commit, the ids of those. The caller takes them.
+    pub current_columns: BTreeMap<String, i32>,
+    /// The layout of the last row of a snapshot.
+    snapshot_layout: Option<(usize, bool)>,
     /// The memory of the last record's values, if the process has a memory limit.
     pub decoded_bytes: usize,
     json: JsonConverter,
@@ -166,6 +171,8 @@ impl RecordTranslator {
             has_altered_key: false,
             event: None,
             rescaled_ids: Vec::new(),
+            current_columns: BTreeMap::new(),
+            snapshot_layout: None,
             decoded_bytes: 0,
             json: JsonConverter::new(true),
             inference: ColumnInference::default(),
@@ -225,6 +232,7 @@ impl RecordTranslator {
     ) -> Result<RowChange, String> {
         if self.layouts.len() + self.codecs.len() > SCHEMAS_MAX {
             self.layouts.clear();
+            self.snapshot_layout = None;
             self.codecs.clear();
         }
         loop {
@@ -264,7 +272,7 @@ impl RecordTranslator {
         let mut id = None;
         if self.mode == Mode::Upsert {
             let value_schema = match &value {
-                RecordValue::Typed(decoded, _) => Some(decoded.schema),
+                RecordValue::Typed(decoded) => Some(decoded.schema),
                 _ => None,
             };
             self.event = self.open_envelope(&mut value)?;
@@ -286,7 +294,7 @@ impl RecordTranslator {
                 RecordValue::Null => return Ok(RowChange::Delete(found)),
                 // Connect's converter also takes this text for a tombstone.
                 RecordValue::Json("null") if !keeps_bytes => return Ok(RowChange::Delete(found)),
-                RecordValue::Typed(decoded, _) if decoded.value.is_null() => {
+                RecordValue::Typed(decoded) if decoded.value.is_null() => {
                     return Ok(RowChange::Delete(found));
                 }
                 _ => id = Some(found),
@@ -299,7 +307,8 @@ impl RecordTranslator {
         let mut unchanged = Vec::new();
         let mut plain = None;
         match value {
-            RecordValue::Typed(decoded, rest) if !decoded.value.is_null() => {
+            RecordValue::Typed(mut decoded) if !decoded.value.is_null() => {
+                let rest = decoded.rest.take();
                 self.fill_columns(decoded, schema, &mut row, &mut unchanged)?;
                 self.has_fitted |= rest.is_some_and(|rest| plain_json::put_rest(&rest, schema, &mut row));
             }
@@ -349,7 +358,7 @@ impl RecordTranslator {
     /// Replaces Debezium's envelope by its row, and returns its event. `None` for any other value.
     fn open_envelope(&self, value: &mut RecordValue<'_>) -> Result<Option<ChangeEvent>, TranslateError> {
         let (event, has_row) = match value {
-            RecordValue::Typed(decoded, _) => {
+            RecordValue::Typed(decoded) => {
                 let layout = &self.layouts[&decoded.schema];
                 let (Some((after, op)), Value::Struct(parts)) = (layout.envelope, &mut decoded.value) else {
                     return Ok(None);
@@ -492,7 +501,7 @@ impl RecordTranslator {
         }
         self.rules.infers_columns = self.infers_columns;
         let value = match self.decode(record, false, schema, registry) {
-            Ok(Some(decoded)) => Ok(RecordValue::Typed(decoded, None)),
+            Ok(Some(decoded)) => Ok(RecordValue::Typed(decoded)),
             Ok(None) => self.plain_value(content, schema, registry),
             Err(error) => Err(error),
         };
@@ -526,13 +535,7 @@ impl RecordTranslator {
         let mut mismatch = None;
         if let Some(named) = named {
             match self.decode_named(named, content.clone(), false, schema, registry) {
-                Ok(decoded) => {
-                    let mapping = self.codecs[&named].mapping();
-                    let text = raw::text_of(content).unwrap_or_default();
-                    let rest =
-                        plain_json::undeclared(mapping, mapping.root(), text, &mut (1_000 + 8 * text.len()));
-                    return Ok(RecordValue::Typed(decoded, rest));
-                }
+                Ok(decoded) => return Ok(RecordValue::Typed(decoded)),
                 Err(error @ TranslateError::Mismatch(_)) => mismatch = Some(error),
                 Err(error) => return Err(error),
             }
@@ -598,6 +601,8 @@ impl RecordTranslator {
         Ok(DecodedValue {
             value,
             schema: address,
+            // The column `_kafka` has all bytes of a key.
+            rest: (!is_key).then(|| codec.undeclared(&body)).flatten(),
             body,
         })
     }
@@ -628,6 +633,7 @@ impl RecordTranslator {
             value,
             schema: address,
             body: Bytes::new(),
+            rest: None,
         }))
     }
 
@@ -729,13 +735,29 @@ impl RecordTranslator {
             .get_mut(&decoded.schema)
             .expect("decoding has added it");
         let fields = layout.fields.as_mut().map_err(|fault| unfit(fault.clone()))?;
+        // The columns with later ids have the source's present types.
+        let mut current_after = None;
         if !layout.is_fitted {
+            current_after = Some(schema.last_id());
             if let Err(fault) = IcebergShape::fit(fields, schema, is_key) {
                 // Its fields may ask for a second column that later records do not need.
                 self.layouts.remove(&decoded.schema);
                 return Err(unfit(fault));
             }
             (layout.is_fitted, self.has_fitted) = (true, true);
+        }
+        if self.mode == Mode::Upsert && !is_key {
+            // A snapshot replaces all rows, also if the source has returned to a type that has a column.
+            let is_snapshot = self.event.is_some_and(|event| event.op == b'r');
+            if is_snapshot && self.snapshot_layout.replace(decoded.schema) != Some(decoded.schema) {
+                current_after = Some(0);
+            }
+            if let Some(last_id) = current_after {
+                let ids = fields
+                    .iter()
+                    .map(|field| (field.name.clone(), schema.children[field.at].id));
+                self.current_columns.extend(ids.filter(|(_, id)| *id > last_id));
+            }
         }
         let values = match decoded.value {
             Value::Struct(values) if layout.is_spread => values,
@@ -744,7 +766,6 @@ impl RecordTranslator {
         for (field, value) in fields.iter_mut().zip(values) {
             if self.mode == Mode::Upsert && is_unchanged(&value) {
                 unchanged.push(field.at);
-                set(row, field.at, field.convert(value).unwrap_or_default());
                 continue;
             }
             match field.put(value, row) {

@@ -1,6 +1,6 @@
 //! [`Column`]: Iceberg's schemas, and their JSON.
 //!
-//! A table's schema only grows: a column is added at the end of its struct, or gets a wider type. So the values of a row,
+//! A table's schema only grows: a column is added at the end of its struct, or gets a wider type or another name. So the values of a row,
 //! in the order of the columns' ids, are also a row of each later schema, whose further columns are null.
 
 use klamm_formats::data::Value;
@@ -77,6 +77,16 @@ pub(crate) fn set(row: &mut Vec<Value>, at: usize, value: Value) {
     row[at] = value;
 }
 
+/// Appends `_` to a name until none of these columns has it, in any letter case.
+fn free_name(mut name: String, columns: &[Column], reserved: &[&str]) -> String {
+    let taken = columns.iter().map(|column| &*column.name);
+    let taken = Vec::from_iter(taken.chain(reserved.iter().copied()).map(str::to_lowercase));
+    while name.is_empty() || taken.contains(&name.to_lowercase()) {
+        name.push('_');
+    }
+    name
+}
+
 /// A column, a part of one, or with the id 0 a whole schema.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Column {
@@ -125,14 +135,33 @@ impl Column {
         if (columns.iter()).any(|other| other.holds(&field) && !reserved.contains(&&*other.name)) {
             self.name = format!("{}_{}", self.name, self.kind.name());
         }
-        let taken = columns.iter().map(|column| &*column.name);
-        let taken = Vec::from_iter(taken.chain(reserved.iter().copied()).map(str::to_lowercase));
-        while self.name.is_empty() || taken.contains(&self.name.to_lowercase()) {
-            self.name.push('_');
-        }
-        self.field = (self.name != field).then_some(field);
+        self.field = Some(field);
+        self.rename(free_name(self.name.clone(), columns, reserved));
         columns.push(self);
         columns.len() - 1
+    }
+
+    fn rename(&mut self, name: String) {
+        let field = self.field_name().to_owned();
+        self.field = (name != field).then_some(field);
+        self.name = name;
+    }
+
+    /// Among the columns with the same field as the one at `at`, the index of the one without a type in its name.
+    pub(crate) fn named_one(columns: &[Column], at: usize) -> usize {
+        let own = (0..columns.len()).filter(|other| columns[*other].holds(columns[at].field_name()));
+        own.min_by_key(|other| columns[*other].name.len()).unwrap_or(at)
+    }
+
+    /// Gives a column the name of its field. The column that has had it is named after its type.
+    pub(crate) fn give_field_name(columns: &mut [Column], at: usize) {
+        let named = Column::named_one(columns, at);
+        if named != at {
+            let name = columns[named].name.clone();
+            columns[at].rename(name.clone());
+            let with_type = free_name(format!("{name}_{}", columns[named].kind.name()), columns, &[]);
+            columns[named].rename(with_type);
+        }
     }
 
     /// The schema that every table begins with.

@@ -32,7 +32,7 @@ const INFINITE: u64 = 9_000_000_000_000_000_000;
 /// The same for dates, in days.
 const INFINITE_DAYS: u64 = 2_147_000_000;
 
-const DAY_MICROS: i64 = 86_400_000_000;
+pub(crate) const DAY_MICROS: i64 = 86_400_000_000;
 
 /// How a single value is converted.
 #[derive(Clone, Debug)]
@@ -65,6 +65,8 @@ pub(crate) struct IcebergShape {
     conversion: Conversion,
     /// Whether it is a string that only JSON Schema's `format` makes a time.
     is_formatted: bool,
+    /// Whether it is an integer of any size.
+    is_unbounded: bool,
     /// Whether the schema allows values that the column cannot hold. A struct's fields deal with their own.
     may_overflow: bool,
     overflow: OverflowColumn,
@@ -120,7 +122,7 @@ impl IcebergShape {
         self.may_overflow = match self.kind {
             Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz | Type::Decimal(..) => true,
             Type::List | Type::Map => self.children.iter().any(|child| child.may_overflow),
-            _ => matches!(self.conversion, Conversion::ToDouble),
+            _ => self.is_unbounded || matches!(self.conversion, Conversion::ToDouble),
         };
     }
 
@@ -168,6 +170,7 @@ impl IcebergShape {
             kind,
             conversion,
             is_formatted: kind == Type::String && schema.has(mark::TIME_FORMAT),
+            is_unbounded: schema.has(mark::UNBOUNDED),
             may_overflow: false,
             overflow: OverflowColumn::Unused,
             at: 0,
@@ -332,9 +335,9 @@ impl IcebergShape {
                 }
                 Some(Value::Map(entries))
             }
-            (Type::Decimal(precision, _), _, Value::Bytes(digits)) => unscaled(&digits)
-                .is_some_and(|number| number.unsigned_abs() < 10_u128.pow(precision.into()))
-                .then_some(Value::Bytes(digits)),
+            (Type::Decimal(precision, _), _, Value::Bytes(digits)) => {
+                fits_precision(&digits, precision).then_some(Value::Bytes(digits))
+            }
             (kind, _, Value::Int(number)) => {
                 let is_in_range = match kind {
                     Type::Int => i32::try_from(number).is_ok(),
@@ -370,7 +373,7 @@ impl IcebergShape {
             (Value::Null, ..) => "null".to_owned(),
             (Value::Boolean(value), ..) => value.to_string(),
             (Value::Float(number), ..) => number.to_string(),
-            (Value::String(text), ..) => text.to_string(),
+            (Value::String(text) | Value::BigNumber(text), ..) => text.to_string(),
             (Value::Int(number), ..) => self.number_text(*number),
             (Value::Bytes(digits), _, Type::Decimal(_, scale)) => {
                 decimal::checked_text(digits, scale.into()).unwrap_or_else(|_| hex(digits))
@@ -425,6 +428,11 @@ impl IcebergShape {
         };
         text.unwrap_or_else(|| number.to_string())
     }
+}
+
+/// Whether the unscaled bytes of a decimal have at most this many digits.
+pub(crate) fn fits_precision(digits: &[u8], precision: u8) -> bool {
+    unscaled(digits).is_some_and(|number| number.unsigned_abs() < 10_u128.pow(precision.into()))
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::Checkpoints;
+use crate::column_moves::ColumnMoves;
 use crate::key_order::KeySample;
 use crate::key_shape::KeyShape;
 use crate::source_check::SourceCheck;
@@ -19,12 +20,17 @@ pub(crate) struct TableState {
     pub inconsistency: Option<Inconsistency>,
     /// The last commit with a new reject.
     pub rejected_ms: i64,
-    /// The last commit with a row that has Debezium's placeholder in place of a value.
+    /// The last commit with a row that lacks a value, as its event had Debezium's placeholder.
     pub placeholder_ms: i64,
     /// Since when the current files have deleted rows.
     pub deleted_since_ms: i64,
     /// Whether it is to replace another table of its topic, and has not caught up yet.
     pub is_rebuilding: bool,
+    /// Whether it has caught up, and waits for the user's acceptance, as that other table has rows that it lacks.
+    pub lacks_rows: bool,
+    /// The offset of each partition at which it began; empty if that is unknown.
+    pub began_offsets: Vec<i64>,
+    pub column_moves: ColumnMoves,
     pub key_sample: KeySample,
     pub source_check: SourceCheck,
     /// Whether earlier records of a key may be unread, until the table is at its topic's end. Events then contradict nothing.
@@ -38,6 +44,28 @@ pub(crate) struct TableState {
     /// The id of the restored topic whose offsets it has; empty if it has had only one topic.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub restored_topic_id: String,
+}
+
+impl TableState {
+    /// Why the rows differ from their source, with the remedy.
+    pub(crate) fn difference(&self) -> Option<&'static str> {
+        let short = "it was written again, and its topic has lost records that the previous table has. Readers still get \
+                     that table, which takes no records. Return to its klamm.table and klamm.table.version, or accept \
+                     the loss";
+        let placeholder = "a row lacks a large value, which its update has left out. Set REPLICA IDENTITY FULL in the \
+                           source, and take a new snapshot";
+        (self.lacks_rows.then_some(short))
+            .or(self.inconsistency.map(Inconsistency::message))
+            .or((self.placeholder_ms > 0).then_some(placeholder))
+    }
+
+    /// Whether its topic has a TRUNCATE that it cannot apply. Later rows would mix with those from before.
+    pub(crate) fn has_refused_truncate(&self) -> bool {
+        matches!(
+            self.inconsistency,
+            Some(Inconsistency::UnorderedTruncate | Inconsistency::PartialTruncate)
+        )
+    }
 }
 
 /// Decisions about a table's records that outlast its writer.

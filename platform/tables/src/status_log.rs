@@ -7,6 +7,7 @@
 //! FOLDER@erase   empty JSON: a request of `klamm table erase`
 //! FOLDER@accept  empty JSON: a request of `klamm table sync --accept-differences`
 //! TOPIC@stale    a StaleNotice, as JSON, from a worker of Connect
+//! NODE@key       the key of the catalog's tokens, as a JSON array
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::head::OwnerEpoch;
 use crate::rows::Mode;
 use crate::stale_rows::StaleNotice;
+use crate::token::TokenKey;
 
 /// The topic with the status of all tables.
 pub const STATUS_TOPIC: &str = "_klamm-tables";
@@ -139,8 +141,10 @@ pub struct TableStatus {
     pub inconsistency: Option<String>,
     /// When it last got a reject, in milliseconds since 1970; 0 if never.
     pub rejected_ms: i64,
-    /// When a row last got Debezium's placeholder in place of a value; 0 if never.
-    pub placeholder_ms: i64,
+    /// Whether readers get no further records until the user has repaired or accepted the inconsistency.
+    pub is_stopped: bool,
+    /// The offset of each partition at which it began.
+    pub(crate) began_offsets: Vec<i64>,
     /// Whether the catalog serves the topic's previous table, until this one has caught up.
     pub is_rebuilding: bool,
     /// Whether its values are JSON, which [`INFER_SETTING`] would give columns.
@@ -207,6 +211,7 @@ impl TableStatus {
             TableStatus { is_paused: true, .. } => "paused",
             TableStatus { error: Some(_), .. } => "failing",
             _ if self.location.is_empty() => "starting",
+            TableStatus { is_stopped: true, .. } => "stopped",
             TableStatus {
                 is_rebuilding: true, ..
             } => "rebuilding",
@@ -219,14 +224,6 @@ impl TableStatus {
         self.rejected_ms > 0 && now_ms - self.rejected_ms < WARNING_MS
     }
 
-    /// Why its rows differ from their source, with the remedy. A placeholder counts for a day.
-    pub fn difference(&self, now_ms: i64) -> Option<&str> {
-        let placeholder = "a row has Debezium's placeholder for a large value, as the table lacks the old one. Set \
-                           REPLICA IDENTITY FULL in the source, and take a new snapshot";
-        let is_recent = self.placeholder_ms > 0 && now_ms - self.placeholder_ms < WARNING_MS;
-        self.inconsistency.as_deref().or(is_recent.then_some(placeholder))
-    }
-
     /// What its owner should know, beside [`TableStatus::error`]: the most important first.
     pub fn warnings(&self, now_ms: i64) -> Vec<String> {
         let rejects = self.has_new_rejects(now_ms).then(|| {
@@ -237,8 +234,8 @@ impl TableStatus {
         });
         let json = (self.can_infer_columns && !self.is_kept)
             .then(|| format!("its values are JSON: set {INFER_SETTING}=true for the topic to get columns"));
-        let difference = self.difference(now_ms).map(str::to_owned);
-        difference
+        self.inconsistency
+            .clone()
             .into_iter()
             .chain(rejects)
             .chain(self.column_warnings.iter().cloned())
@@ -261,6 +258,8 @@ pub(crate) struct StatusLog {
     pub accept_offsets: BTreeMap<String, i64>,
     /// The latest notice for each topic.
     pub stale_notices: BTreeMap<String, StaleNotice>,
+    /// By node.
+    pub token_keys: BTreeMap<i32, TokenKey>,
     /// The offset up to which it was read.
     pub next: i64,
     /// The topic's end when this node began to read it.
@@ -290,6 +289,11 @@ impl StatusLog {
             ("stale", Some(value)) => drop(
                 self.stale_notices
                     .insert(folder, serde_json::from_slice(value).ok()?),
+            ),
+            ("key", None) => drop(self.token_keys.remove(&folder.parse::<i32>().ok()?)),
+            ("key", Some(value)) => drop(
+                self.token_keys
+                    .insert(folder.parse().ok()?, serde_json::from_slice(value).ok()?),
             ),
             ("sync", None) => drop(self.syncs.remove(&folder)),
             ("sync", Some(value)) => drop(self.syncs.insert(folder, serde_json::from_slice(value).ok()?)),

@@ -3,6 +3,7 @@
 //! One commit has the rows, the rejects, and the offsets up to which both are complete. After any error the table is
 //! dropped and opened again, and reading goes on at the committed offsets. That gives exactly once.
 
+mod rewrite;
 mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoints::Checkpoints;
 use crate::column_warnings::column_warnings;
 use crate::data_file::ParquetReader;
-use crate::debezium::{ChangeEvent, is_unchanged};
+use crate::debezium::{ChangeEvent, SUPERSEDED_HEADER, is_unchanged};
 use crate::error::TableError;
 use crate::head::{TableEnv, TableOwner};
 use crate::iceberg::IcebergTable;
@@ -113,6 +114,8 @@ struct PendingChange {
     expected: ExpectedRow,
     row: Option<Vec<Value>>,
     unchanged: Vec<usize>,
+    /// Whether a later record deletes or replaces the row, so that it needs no value for those columns.
+    is_superseded: bool,
 }
 
 pub(crate) struct Table {
@@ -133,7 +136,7 @@ pub(crate) struct Table {
     /// The rejects of the next commit, and the last of them.
     new_rejects: u64,
     last_reject: Option<RecordPosition>,
-    /// Whether the next commit has a row with Debezium's placeholder.
+    /// Whether the next commit has a row that lacks the value for one of Debezium's placeholders.
     has_new_placeholder: bool,
     /// The files that are being rewritten without their deleted rows, and when that began.
     purge: Option<(BTreeSet<String>, i64)>,
@@ -187,7 +190,7 @@ impl Table {
         (translator.is_typed, translator.has_key_ids) = (progress.is_typed, progress.has_key_ids);
         translator.key_places.clone_from(&progress.key_places);
         let mut table = Table {
-            column_warnings: column_warnings(&rows.schema, &translator),
+            column_warnings: column_warnings(&rows.schema, &state.column_moves, &translator),
             translator,
             key_order: KeyOrder::resume(state.key_sample.clone()),
             has_new_contradiction: false,
@@ -289,6 +292,7 @@ impl Table {
             self.next_state.source_check.coverage = Coverage::Unread;
         }
         self.next_state.first_offsets.clone_from(&offsets);
+        self.next_state.began_offsets.clone_from(&offsets);
         self.progress.offsets = offsets;
         self.note_checkpoint();
     }
@@ -362,6 +366,10 @@ impl Table {
             expected,
             row,
             unchanged,
+            is_superseded: record
+                .headers
+                .iter()
+                .any(|(name, _)| **name == *SUPERSEDED_HEADER),
         });
         match self.pending_size.0 >= PENDING_BYTES_MAX || self.pending_size.1 >= OLD_ROWS_MAX {
             true => self.apply_pending(),
@@ -384,6 +392,8 @@ impl Table {
         self.next_state.source_check.forget_tables();
         self.translator.forget_key_shape();
         self.translator.rules.key_types.clear();
+        self.next_state.placeholder_ms = 0;
+        self.has_new_placeholder = false;
         (self.next_state.inconsistency, self.next_state.first_offsets) = (None, vec![record.offset + 1]);
         Ok(())
     }
@@ -480,19 +490,35 @@ impl Table {
         }
         (state.inconsistency, state.placeholder_ms, state.accepted_request) = (None, 0, request);
         state.first_offsets.clone_from(&self.progress.offsets);
+        if std::mem::take(&mut state.lacks_rows) {
+            state.is_rebuilding = false;
+        }
         self.has_new_contradiction = false;
         self.has_new_placeholder = false;
         Ok(())
     }
 
-    /// Lets the next commit replace the topic's previous table.
-    pub(crate) fn end_rebuild(&mut self) {
-        self.next_state.is_rebuilding = false;
+    /// Lets the next commit replace the topic's previous table, unless this one lacks rows of that.
+    pub(crate) fn end_rebuild(&mut self, lacks_rows: bool) {
+        self.next_state.lacks_rows = lacks_rows;
+        self.next_state.is_rebuilding = lacks_rows;
+    }
+
+    /// The offset of each partition at which it began.
+    pub(crate) fn began_offsets(&self) -> &[i64] {
+        &self.next_state.began_offsets
+    }
+
+    /// See [`TableState::has_refused_truncate`]. It includes the records since the last commit.
+    pub(crate) fn has_refused_truncate(&self) -> bool {
+        self.next_state.has_refused_truncate()
     }
 
     /// Whether there is anything to commit.
     pub(crate) fn is_pending(&self) -> bool {
-        self.progress != self.committed || self.state.is_rebuilding != self.next_state.is_rebuilding
+        self.progress != self.committed
+            || self.state.is_rebuilding != self.next_state.is_rebuilding
+            || self.state.lacks_rows != self.next_state.lacks_rows
     }
 
     fn reject(&mut self, record: &ConsumedRecord, reason: &str) -> Result<(), String> {
@@ -520,7 +546,14 @@ impl Table {
         is_merge: bool,
     ) -> Result<(), String> {
         let position = match row {
-            Some(row) => self.rows.add(row)?,
+            Some(row) if self.next_state.column_moves.is_empty() => self.rows.add(row)?,
+            Some(row) => {
+                let mut row = row.to_vec();
+                self.next_state
+                    .column_moves
+                    .apply(&self.rows.schema.children, &mut row);
+                self.rows.add(&row)?
+            }
             None => self.rows.writer.as_ref().map_or(0, |writer| writer.rows),
         };
         if let Some((id, expected)) = key {
@@ -591,14 +624,14 @@ impl Table {
             expected,
             mut row,
             unchanged,
+            is_superseded,
         } in pending
         {
             if let Some(row) = &mut row {
                 let old = latest.get(&id).and_then(Option::as_deref).unwrap_or_default();
                 for at in unchanged {
-                    if !copy_field(&self.rows.schema.children, at, old, row) {
-                        self.has_new_placeholder = true;
-                    }
+                    let has_value = copy_field(&self.rows.schema.children, at, old, row);
+                    self.has_new_placeholder |= !has_value && !is_superseded;
                 }
             }
             self.write(Some((id, expected)), row.as_deref(), false)?;
@@ -652,6 +685,7 @@ impl Table {
 
     fn commit_and_expire(&mut self, retention_ms: i64, env: &mut dyn TableEnv) -> Result<(), String> {
         self.end_files()?;
+        self.settle_columns(env)?;
         self.rows.add_deletes(&mut self.index.take_deletes(false))?;
         self.progress.is_typed = self.translator.is_typed;
         self.progress.has_key_ids = self.translator.has_key_ids;
@@ -678,7 +712,7 @@ impl Table {
             .commit(rows.clone(), rejects.clone().or(old_rejects), env)?;
         (self.committed, self.state) = (self.progress.clone(), self.next_state.clone());
         self.note_checkpoint();
-        self.column_warnings = column_warnings(&self.rows.schema, &self.translator);
+        self.column_warnings = column_warnings(&self.rows.schema, &self.state.column_moves, &self.translator);
         self.rows.write_version_hint(&rows)?;
         rejects.map_or(Ok(()), |rejects| self.rejects.write_version_hint(&rejects))
     }
@@ -892,16 +926,17 @@ fn read_deletes<'a>(
 }
 
 /// Gives a row the old row's value for the field of the column `at`, which may be in another column of that field.
-/// Returns whether there is one. A renamed column has none: the placeholder then stays, as null would hide that.
+/// Returns whether there is one. A renamed column has none, and gets null.
 fn copy_field(columns: &[Column], at: usize, old: &[Value], row: &mut Vec<Value>) -> bool {
-    let mut olds = columns.iter().zip(old).enumerate().skip(1);
-    let found = olds.find(|(_, (column, value))| column.holds(columns[at].field_name()) && !value.is_null());
-    let Some((old_at, (_, value))) = found else {
-        return false;
-    };
     set(row, at, Value::Null);
-    set(row, old_at, value.clone());
-    !is_unchanged(value)
+    let mut olds = columns.iter().zip(old).enumerate().skip(1);
+    let found = olds.find(|(_, (column, value))| {
+        column.holds(columns[at].field_name()) && !value.is_null() && !is_unchanged(value)
+    });
+    if let Some((old_at, (_, value))) = found {
+        set(row, old_at, value.clone());
+    }
+    found.is_some()
 }
 
 fn rejects_schema() -> Column {

@@ -63,6 +63,7 @@ impl Tables {
             config,
             schema_policy,
             writer: rand::random(),
+            token_key: rand::random(),
             topics: watch::Sender::default(),
             status_log: watch::Sender::default(),
             merging: Mutex::default(),

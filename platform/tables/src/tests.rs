@@ -1,5 +1,6 @@
 //! What the tests share: a store in memory that can lose writes and responses, a cluster, and a reader of tables.
 
+mod column_moves;
 mod commits;
 mod contradictions;
 mod maintenance;

@@ -1,6 +1,8 @@
 //! The thread of one table: it reads the topic, decides when to commit, and reports in the status topic.
 
+mod deletion;
 mod failover;
+mod stops;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -60,6 +62,8 @@ const UNCOMMITTED_FILES_MAX: usize = 16;
 /// How many of its earlier processes a node remembers for a table, beside the one that wrote the head.
 const OWNER_EPOCHS_MAX: usize = 4;
 
+const TOPIC_DELETED: &str = "its topic was deleted";
+
 /// Writes a table until `ended` closes.
 pub(crate) fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended: watch::Receiver<()>) {
     // Clients start tasks, also outside their futures.
@@ -90,6 +94,7 @@ pub(crate) fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended
         backoff_ms: 0,
         failed_merge: None,
         configs: None,
+        outlasts_topic: false,
     };
     loop {
         let result = catch_unwind(AssertUnwindSafe(|| writer.write()));
@@ -97,14 +102,15 @@ pub(crate) fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended
             result.map_err(|_| TableError::Failed("its writer has panicked; see the log".to_owned()));
         writer.buffered.resize(0);
         if writer.blocking.has_ended() {
-            return;
+            break;
         }
         writer.fail(error);
         if writer.blocking.pause(writer.backoff_ms).is_err() {
-            return;
+            break;
         }
         writer.backoff_ms = (2 * writer.backoff_ms).clamp(100, BACKOFF_MAX_MS);
     }
+    writer.count_lag_as_missed();
 }
 
 struct TableWriter<'a> {
@@ -128,6 +134,8 @@ struct TableWriter<'a> {
     failed_merge: Option<Instant>,
     /// The topic's settings, and when they were read.
     configs: Option<(BTreeMap<String, String>, Instant)>,
+    /// Whether it is doing its last work after the deletion of its topic.
+    outlasts_topic: bool,
 }
 
 /// The progress of a request of `klamm table erase`, which has this entry of `StatusLog::erase_offsets`.
@@ -151,6 +159,7 @@ impl TableWriter<'_> {
         // The version of the head that was last sent to the external catalog, the time, and the result.
         let mut copied = (0, Instant::now(), Ok(()));
         let (mut inspected, mut erasure) = (None, Erasure::None);
+        let mut has_checked_fetch = false;
         // The writer of the previous table has ended, so that table has nothing beyond these offsets.
         let rebuild_ends = table
             .state
@@ -169,7 +178,8 @@ impl TableWriter<'_> {
                 let result = self.blocking.wait(external_catalog.copy(&name, &table)).flatten();
                 copied = (version, Instant::now(), result);
             }
-            self.report(&table, &consumer, copied.2.clone().err())?;
+            (self.report(&table, &consumer, copied.2.clone().err()))
+                .inspect_err(|_| self.commit_after_deletion(&mut table, &consumer))?;
             // The external catalog's readers still need the files of its snapshot.
             if copied.2.is_ok() {
                 self.sweep(&mut table, &mut erasure)?;
@@ -192,17 +202,25 @@ impl TableWriter<'_> {
             table.owner.watch(self)?;
             let was_at_end = consumer.is_at_end();
             let has_upkeep = may_merge || table.is_purging() || !matches!(erasure, Erasure::None);
-            let within = match !was_at_end || table.is_pending() || has_upkeep {
+            let has_stopped = self.has_stopped_reading(&table);
+            let within = match !(was_at_end || has_stopped) || table.is_pending() || has_upkeep {
                 true => node.config.interval.min(POLL),
                 false => until_tick(node.config.interval.min(WATCH_INTERVAL)),
             };
             let poll = async {
                 tokio::select! {
-                    records = consumer.poll(within) => records,
+                    records = consumer.poll(within), if !has_stopped => records,
+                    () = tokio::time::sleep(within), if has_stopped => Ok(Vec::new()),
                     _ = status_log.changed() => Ok(Vec::new()),
                 }
             };
-            let records = self.blocking.call(poll)?;
+            let polled = self.blocking.call(poll);
+            // Another topic may have taken the name, and the records may be its own.
+            let polled = polled.and_then(|records| self.check_local_topic().map(|()| records));
+            let records = polled.inspect_err(|_| self.commit_after_deletion(&mut table, &consumer))?;
+            if !records.is_empty() && !std::mem::replace(&mut has_checked_fetch, true) {
+                self.check_topic()?;
+            }
             self.take(records, was_at_end, &mut table, &mut consumer)?;
             self.buffered.resize(table.memory());
             if self.buffered.bytes() > self.buffered.allowance() {
@@ -210,15 +228,18 @@ impl TableWriter<'_> {
             }
             // The consumer's permit has kept other tables from adding rows while this one was over its allowance.
             consumer.release_memory();
-            if consumer.is_at_end() {
+            let has_stopped = self.has_stopped_reading(&table);
+            if consumer.is_at_end() && !has_stopped {
                 table.reach_end(self.now_ms());
             }
             let is_rebuilt = table.state.is_rebuilding
+                && !table.state.lacks_rows
+                && !has_stopped
                 && (consumer.is_at_end()
                     || (rebuild_ends.iter())
                         .any(|ends| status_log::distance(&table.progress.offsets, ends) == 0));
             if is_rebuilt {
-                table.end_rebuild();
+                table.end_rebuild(self.lacks_rows_of_predecessor(&table));
             }
             table.owner.watch(self)?;
 
@@ -236,11 +257,12 @@ impl TableWriter<'_> {
                         || table.rows.added.len() + table.rejects.added.len() >= UNCOMMITTED_FILES_MAX
                         || self.is_awaited(&table)
                         || is_rebuilt
+                        || has_stopped
                         || (self.erase_request().is_some() && !matches!(erasure, Erasure::Expired(_)))
                 }
             };
             if is_due {
-                self.check_topic()?;
+                (self.check_topic()).inspect_err(|_| self.commit_after_deletion(&mut table, &consumer))?;
                 match pending_since {
                     Some(_) => table.commit(self)?,
                     None => table.expire(self)?,
@@ -365,7 +387,8 @@ impl TableWriter<'_> {
                 "an internal topic cannot be a table".to_owned(),
             ));
         }
-        let folder = self.node.folder(&spec.folder).map_err(TableError::Refused)?;
+        let status = self.status.as_ref().expect("it was resumed above");
+        let folder = self.node.folder(status).map_err(TableError::Refused)?;
         self.check_topic()?;
         // A table that started over would silently lack the records that retention has deleted.
         if let Some(TableStatus { location, .. }) = &self.status
@@ -472,11 +495,21 @@ impl TableWriter<'_> {
         let found = self
             .blocking
             .call(Admin::new(self.cluster.clone()).topic(topic))?;
-        match found.id.to_string() == *topic_id && (self.node.config.id_of)(topic).as_ref() == Some(topic_id)
-        {
-            true => Ok(()),
-            false => Err("its topic was deleted".to_owned()),
+        if found.id.to_string() != *topic_id {
+            return Err(TOPIC_DELETED.to_owned());
         }
+        self.check_local_topic()
+    }
+
+    /// The same with this node's metadata, which costs no request.
+    fn check_local_topic(&self) -> Result<(), String> {
+        (!self.is_topic_deleted())
+            .then_some(())
+            .ok_or_else(|| TOPIC_DELETED.to_owned())
+    }
+
+    fn is_topic_deleted(&self) -> bool {
+        (self.node.config.id_of)(&self.spec.topic).as_ref() != Some(&self.spec.topic_id)
     }
 
     fn offsets(&self, which: TimeSpec) -> Result<Vec<i64>, String> {
@@ -524,6 +557,8 @@ impl TableWriter<'_> {
         consumer: &mut Consumer,
     ) -> Result<(), String> {
         let (positions, mut passed) = (consumer.positions(), 0);
+        let stop_offsets = self.stop_offsets(table);
+        let has_fetched = !records.is_empty();
         for (partition, at) in (0..).zip(0..table.progress.offsets.len()) {
             let (place, progress) = ((self.spec.topic.clone(), partition), &mut table.progress);
             let (offset, epoch) = (progress.offsets[at], progress.epochs[at]);
@@ -539,6 +574,18 @@ impl TableWriter<'_> {
                 resumed = self.resume_at(partition, offset, epoch, was_reset)?;
             }
             if !was_reset && resumed.0 == offset {
+                let stop = stop_offsets
+                    .as_ref()
+                    .map(|ends| ends.get(at).map_or(offset, |end| offset.max(*end)));
+                if let Some(stop) = stop.filter(|stop| next > *stop) {
+                    records.retain(|record| record.partition != partition || record.offset < stop);
+                    consumer.seek(&place.0, partition, stop);
+                    progress.offsets[at] = stop;
+                    // The epoch of the batch before that offset is unknown.
+                    progress.epochs[at] = if stop == offset { epoch } else { -1 };
+                    passed += stop - offset;
+                    continue;
+                }
                 (progress.offsets[at], progress.epochs[at]) = (next, next_epoch);
                 passed += next - offset;
                 continue;
@@ -565,6 +612,10 @@ impl TableWriter<'_> {
             (progress.offsets[at], progress.epochs[at]) = resumed;
             records.retain(|record| record.partition != partition);
             consumer.seek(topic, partition, resumed_at);
+        }
+        if stop_offsets.is_some() && has_fetched && passed == 0 {
+            // The other partitions have not reached the stop yet, and the same records would come again at once.
+            self.blocking.pause(100)?;
         }
         let gaps = passed - records.len() as i64;
         self.count_gaps(table, gaps, was_at_end)?;
@@ -669,10 +720,8 @@ impl TableWriter<'_> {
     fn report(&mut self, table: &Table, consumer: &Consumer, error: Option<String>) -> Result<(), String> {
         let old = self.status.clone().unwrap_or_default();
         let (committed, rows) = (&table.committed, &table.rows);
-        let partitions = (0..).take(table.progress.offsets.len());
-        let unread: i64 = partitions
-            .filter_map(|partition| consumer.lag(&(self.spec.topic.clone(), partition)))
-            .sum();
+        let inconsistency = self.inconsistency(table);
+        let has_stopped = self.has_stopped_reading(table) && !table.is_pending();
         let mut status = TableStatus {
             location: rows.folder.url.clone(),
             offsets: committed.offsets.clone(),
@@ -688,10 +737,11 @@ impl TableWriter<'_> {
             error: self.damage.clone().or(error).or(self.merge_error.clone()),
             is_refused: self.damage.is_some(),
             synced_request: self.synced_request,
-            inconsistency: self.inconsistency(table),
+            is_stopped: inconsistency.is_some() && (has_stopped || table.state.lacks_rows),
+            inconsistency,
             accepted_request: table.state.accepted_request,
             rejected_ms: table.state.rejected_ms,
-            placeholder_ms: table.state.placeholder_ms,
+            began_offsets: table.state.began_offsets.clone(),
             is_rebuilding: table.state.is_rebuilding,
             can_infer_columns: table.translator.can_infer_columns(),
             has_inferred_columns: table.state.rules.has_inferred_columns || table.translator.infers_columns(),
@@ -700,7 +750,7 @@ impl TableWriter<'_> {
             ..old.clone()
         };
         let has_changed = status != old;
-        status.lag = unread + status_log::distance(&committed.offsets, &table.progress.offsets);
+        status.lag = self.lag(table, consumer);
         // A writer that has been replaced may have written the latest status.
         let is_outdated = || self.node.status_log.borrow().latest(&self.spec.folder) != Some(&status);
         match has_changed || (self.reported.elapsed() >= REPORT_INTERVAL && is_outdated()) {
@@ -709,14 +759,16 @@ impl TableWriter<'_> {
         }
     }
 
-    /// Why the committed rows differ from the source. A connector's notice says best what has happened.
-    fn inconsistency(&self, table: &Table) -> Option<String> {
-        let (spec, status_log) = (self.spec, self.node.status_log.borrow());
-        let has_rows = spec.mode == Mode::Upsert && table.rows.rows() > 0;
-        let notice = status_log.stale_notices.get(&*spec.topic);
-        let notice = notice.filter(|notice| has_rows && notice.topic_id == spec.topic_id);
-        let stale = notice.and_then(|notice| notice.message(&table.state.first_offsets));
-        stale.or_else(|| Some(table.state.inconsistency?.message().to_owned()))
+    /// How many of the offsets that the consumer knows of are not committed.
+    fn lag(&self, table: &Table, consumer: &Consumer) -> i64 {
+        let positions = consumer.positions();
+        let ends = (0..).zip(&table.progress.offsets).map(|(partition, offset)| {
+            let place = (self.spec.topic.clone(), partition);
+            positions.get(&place).unwrap_or(offset) + consumer.lag(&place).unwrap_or(0)
+        });
+        // A table that has no commit with offsets yet lacks nothing before its beginning.
+        let committed = Some(&*table.committed.offsets).filter(|offsets| !offsets.is_empty());
+        status_log::distance(committed.unwrap_or(table.began_offsets()), &Vec::from_iter(ends))
     }
 
     /// Reports a failed attempt in the status topic, with the current lag. Without a status so far, it only logs the error.
@@ -746,9 +798,9 @@ impl TableWriter<'_> {
     }
 
     fn publish(&mut self, status: TableStatus) -> Result<(), String> {
-        // A writer is ended a moment after its topic. Its status would bring back a table that was forgotten meanwhile.
-        if (self.node.config.id_of)(&self.spec.topic).as_ref() != Some(&self.spec.topic_id) {
-            return Err("its topic was deleted".to_owned());
+        // A writer is ended a moment after its topic. Its status must not bring back a table that was forgotten meanwhile.
+        if !self.outlasts_topic || self.node.status_log.borrow().latest(&self.spec.folder).is_none() {
+            self.check_local_topic()?;
         }
         if let Some(error) = &status.error
             && self.status.as_ref().is_none_or(|old| old.error != status.error)

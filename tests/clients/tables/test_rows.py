@@ -151,7 +151,7 @@ def test_a_captured_table_is_current_and_an_unchanged_large_value_keeps_its_cont
 
     postgres.sql("ALTER TABLE orders ALTER id TYPE bigint, ALTER day TYPE timestamp; UPDATE orders SET at = 'infinity'")
     row = eventually(lambda: lake.sync("shop.public.orders") and "at_string" in (last := lake.rows("shop_public_orders")[-1]) and last, "the migration", 120)
-    assert (row["at_string"], row["day_timestamp"].isoformat(), "at" in row) == ("infinity", "1970-01-02T00:00:00", False)
+    assert (row["at_string"], row["day"].isoformat(), "at" in row) == ("infinity", "1970-01-02T00:00:00", False)
     assert "KlammTableInconsistent" not in lake.problems()
     postgres.sql("ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (city, id); UPDATE orders SET n = 8")
     eventually(lambda: "its key has changed" in lake.problems().get("KlammTableInconsistent", ""), "the problem", 120)

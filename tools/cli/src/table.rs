@@ -8,11 +8,14 @@ use klamm_client::Cluster;
 use klamm_client::admin::TimeSpec;
 use klamm_protocol::Str;
 use klamm_support::clock::unix_ms;
-use klamm_tables::{Admin, ErasureReport, Mode, TableStatus};
+use klamm_tables::{Admin, ErasureReport, Mode, SETTING, TableStatus};
 use serde_json::json;
 
 use super::unseen::{RESPONSE_TIMEOUT, Unseen};
 use super::{ClusterArgs, Failure, Format, FormatArgs};
+
+/// How long the deletion of a topic waits for its table.
+const DELETION_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `klamm table`.
 #[derive(Debug, clap::Args)]
@@ -39,7 +42,7 @@ enum Action {
         /// Fail if the table has rejected more records than this in total.
         #[arg(long, value_name = "COUNT")]
         max_rejects: Option<u64>,
-        /// Clear the alert that the table differs from its source, and keep its rows unchanged.
+        /// Clear the alert that the table differs from its source, and let it go on with its rows as they are.
         #[arg(long)]
         accept_differences: bool,
     },
@@ -100,6 +103,37 @@ pub(crate) async fn run(arguments: Table) -> Result<(), Failure> {
                 .ok_or_else(none)
         }
     }
+}
+
+/// Brings the tables of these topics up to date, as they outlast them.
+///
+/// # Errors
+/// If a table still lacks records.
+pub(crate) async fn sync_before_deletion(admin: &klamm_client::Admin, topics: &[Str]) -> Result<(), Failure> {
+    let mut tables = Admin::new(admin.cluster().clone());
+    // Deleting a topic takes no right to its settings or to the tables. The writer then commits what it has read.
+    for (topic, entries) in admin.topic_configs(topics.iter()).await.unwrap_or_default() {
+        let entries = entries.unwrap_or_default();
+        let mode = entries.iter().find(|entry| *entry.name == *SETTING);
+        let mode = mode.and_then(|entry| entry.value.as_deref()).unwrap_or_default();
+        if ![Mode::Append, Mode::Upsert]
+            .iter()
+            .any(|known| known.name() == mode.trim())
+        {
+            continue;
+        }
+        let problem = match tables.sync(&topic, DELETION_SYNC_TIMEOUT).await {
+            Ok(Ok(table)) if table.lag > 0 => {
+                format!("the table of {topic} has stopped before the topic's end")
+            }
+            Ok(Err(problem)) => problem,
+            Ok(Ok(_)) | Err(_) => continue,
+        };
+        return Err(Failure::Message(format!(
+            "nothing is deleted, as {problem}\nto delete the topic without its last records in the table, set {SETTING}=off for it"
+        )));
+    }
+    Ok(())
 }
 
 /// Shows tables. Fails after that if the end of a partition is unknown: the lag is then the one that the table's writer

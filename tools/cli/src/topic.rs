@@ -405,6 +405,8 @@ async fn delete_oldest(admin: &Admin, trim: Trim, format: Format) -> Result<(), 
 }
 
 async fn delete(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
+    #[cfg(feature = "tables")]
+    Box::pin(crate::table::sync_before_deletion(admin, &names)).await?;
     let results = admin.delete_topics(&names).await?.into_iter();
     let results = results.map(|(name, deleted)| (name, deleted.map(|()| "deleted")));
     show_results(RESULTS, results, format)

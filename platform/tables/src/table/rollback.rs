@@ -101,7 +101,7 @@ impl Table {
         }
         self.rows.removed = removed;
         self.rows.add_deletes(&mut self.index.take_deletes(true))?;
-        self.rows.is_rolled_back = self.rows.has_changes();
+        self.rows.has_changed_rows = self.rows.has_changes();
         Ok(())
     }
 }
@@ -151,7 +151,7 @@ fn drop_rows(
         }
         table.end_file()?;
         table.removed.insert(file.object.name);
-        table.is_rolled_back = true;
+        table.has_changed_rows = true;
     }
     Ok(())
 }

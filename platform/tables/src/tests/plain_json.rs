@@ -34,12 +34,19 @@ fn columns_grow_with_the_members_and_another_type_gets_a_second_column() {
         r#"{"n":"many","schema":1,"payload":2}"#,
     ]);
     let first =
-        "n long, user struct, n_double double, tags list, N_ long, _kafka_ long, _key_ long, _rest long";
+        "n_long long, user struct, n double, tags list, N_ long, _kafka_ long, _key_ long, _rest long";
     assert_eq!(
         columns,
         format!("{first}, a_b long, n_string string, schema long, payload long")
     );
-    assert_eq!(rows[0], [Value::Int(1), Value::Struct(vec![Value::text("é")])]);
+    assert_eq!(
+        rows[0],
+        [
+            Value::Null,
+            Value::Struct(vec![Value::text("é"), Value::Null]),
+            Value::Float(1.0)
+        ]
+    );
     let tags = Value::Array(vec![Value::text("a"), Value::Null]);
     let user = Value::Struct(vec![Value::Null, Value::Boolean(true)]);
     assert_eq!(rows[1][..4], [Value::Null, user, Value::Float(0.5), tags]);
@@ -268,8 +275,8 @@ fn a_table_warns_if_a_column_lacks_values_of_its_field() {
     let wide = format!(r#"{{"amounts":{{{}}}}}"#, articles.join(","));
     for (values, expected) in [
         (
-            [r#"{"price":10}"#, r#"{"price":9.5}"#],
-            "(price and price_double)",
+            [r#"{"price":9007199254740993}"#, r#"{"price":9.5}"#],
+            "(price_long and price)",
         ),
         (
             [r#"{"lines":[{"n":1}]}"#, r#"{"lines":[{"n":"1"}]}"#],

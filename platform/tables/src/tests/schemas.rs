@@ -41,13 +41,13 @@ fn compatible_changes_of_a_schema_go_on_with_old_and_new_records_mixed() {
     let table = env.open(&folder, Mode::Append, 1).unwrap();
     assert_eq!(
         names(&table),
-        "n long, s string, n_double double, S_ int, n_string string, _kafka_ boolean, next string"
+        "n_long long, s string, n double, S_ int, n_string string, _kafka_ boolean, next string"
     );
     let (rows, null) = (read(&folder, false), || Value::Null);
-    assert_eq!(rows[&2], [Value::Int(1)]);
+    assert_eq!(rows[&2], [null(), null(), Value::Float(1.0)]);
     assert_eq!(rows[&3], [null(), null(), Value::Float(0.5), Value::Int(2)]);
     assert_eq!(rows[&5][6], Value::text(r#"{"_kafka":false,"next":null}"#));
-    assert_eq!(rows[&6], [Value::Int(5_000_000_000), Value::text("a")]);
+    assert_eq!(rows[&6], [null(), Value::text("a"), Value::Float(5e9)]);
     assert_eq!(rows[&4], [null(), null(), null(), null(), Value::text("text")]);
 }
 
@@ -89,7 +89,7 @@ fn protobuf_s_times_keep_their_microseconds() {
 }
 
 #[test]
-fn properties_that_a_json_schema_does_not_declare_are_left_out() {
+fn properties_that_a_json_schema_does_not_declare_are_kept_as_json() {
     let ((_, folder), mut env) = (memory_folder(), TestEnv::default());
     let text = r#"{"type":"object","properties":{"id":{"type":"integer"}}}"#;
     let codec = Codec::parse(SchemaType::Json, text, &[], Default::default());
@@ -98,7 +98,10 @@ fn properties_that_a_json_schema_does_not_declare_are_left_out() {
     let mut table = env.open(&folder, Mode::Append, 1).unwrap();
     env.feed(&mut table, &[(None, Some(value.into()))]).unwrap();
     env.commit(&mut table).unwrap();
-    assert_eq!(read(&folder, false)[&0], [Value::Int(1)]);
+    assert_eq!(
+        read(&folder, false)[&0],
+        [Value::Int(1), Value::text(r#"{"more":2}"#)]
+    );
 }
 
 #[test]

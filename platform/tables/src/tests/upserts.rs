@@ -132,7 +132,7 @@ fn a_decimal_key_stays_the_same_under_another_scale() {
 }
 
 #[test]
-fn an_unchanged_value_of_a_renamed_column_is_the_placeholder_and_not_null() {
+fn an_unchanged_value_of_a_renamed_column_is_null_and_is_reported() {
     let ((_, folder), mut env) = (memory_folder(), TestEnv::default());
     let mark = "__debezium_unavailable_value";
     let log = [("old", "large"), ("new", mark)].map(|(name, text)| {
@@ -142,8 +142,8 @@ fn an_unchanged_value_of_a_renamed_column_is_the_placeholder_and_not_null() {
     let mut table = env.open(&folder, Mode::Upsert, 1).unwrap();
     env.feed(&mut table, &log).unwrap();
     env.commit(&mut table).unwrap();
-    assert_eq!(read(&folder, false)[&1], [Value::Null, Value::text(mark)]);
-    assert_eq!(table.state.placeholder_ms, env.now_ms);
+    assert!(read(&folder, false)[&1].is_empty());
+    assert!(table.state.difference().unwrap().contains("lacks a large value"));
 }
 
 #[test]
