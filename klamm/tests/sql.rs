@@ -599,6 +599,6 @@ fn a_dropped_row_is_counted_by_its_reason_and_logged_with_a_hint() {
     sql.has_rows(
         "SELECT message->recordProcessingError->errorMessage, message->deserializationError->`topic` \
          FROM ksql_processing_log EMIT CHANGES LIMIT 2;",
-        &[&json!([sample, null]).to_string(), r#"[null,"s"]"#],
+        &[r#"["s-0 at offset 0: the key is NULL",null]"#, r#"[null,"s"]"#],
     );
 }

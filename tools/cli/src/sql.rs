@@ -185,7 +185,9 @@ impl Session {
             }
             let (statements, rest) = klamm_sql::split(&text);
             for statement in statements {
-                let _ = editor.add_history_entry(statement);
+                if let Some(entry) = self.history_entry(statement) {
+                    let _ = editor.add_history_entry(entry);
+                }
                 if let Some(path) = &history_file {
                     // Without a file, the shell only remembers its own statements.
                     let _ = editor.append_history(path);
@@ -230,6 +232,16 @@ impl Session {
         Err(Failure::Message(format!(
             "KLAMM_BOOTSTRAP is {bootstrap}, but {why}\nspecify its SQL server: --server http://HOST:PORT"
         )))
+    }
+
+    /// A statement as the history may keep it, without passwords.
+    fn history_entry(&self, statement: &str) -> Option<String> {
+        if let Ok(StatementKind::Variable(name, Some(value))) = klamm_sql::intent(statement, &self.variables)
+            && klamm_security::redact::setting(&name, &value) != value
+        {
+            return None;
+        }
+        klamm_sql::without_secrets(statement)
     }
 
     /// The words to complete; only keywords if the server does not respond.

@@ -38,6 +38,8 @@ impl InputRecord {
 pub(crate) struct DecodedRecord {
     pub key: Option<Row>,
     pub value: Option<Row>,
+    /// Why a column of the value is NULL although the record has a value for it.
+    pub oversized_integer: Option<String>,
 }
 
 /// The bounds of a window. Its end is included only in sessions.

@@ -126,7 +126,9 @@ impl SourceReader {
             let value = value.map_err(|error| {
                 RecordErrorKind::UnreadableValue.with(format!("Error deserializing VALUE: {error}"))
             })?;
-            if !value.is_empty() && value.iter().all(Value::is_null) {
+            if let Some(message) = decoded.oversized_integer {
+                record_errors.push(RecordErrorKind::OversizedInteger.with(message));
+            } else if !value.is_empty() && value.iter().all(Value::is_null) {
                 record_errors.push(RecordErrorKind::AllNull.with("All columns of the value are NULL"));
             }
             let mut all = value;

@@ -32,6 +32,8 @@ pub(crate) enum RecordErrorKind {
     MissingVersion,
     /// An expression has failed: its value is NULL, or its condition false.
     Expression,
+    /// An integer that its schema allows exceeds BIGINT, and is NULL. The row is still processed.
+    OversizedInteger,
     TooLarge,
     /// The result cannot be written to its topic.
     Unwritable,
@@ -56,11 +58,33 @@ impl RecordErrorKind {
             RecordErrorKind::Late => "late",
             RecordErrorKind::MissingVersion => "missing_version",
             RecordErrorKind::Expression => "expression",
+            RecordErrorKind::OversizedInteger => "oversized_integer",
             RecordErrorKind::TooLarge => "too_large",
             RecordErrorKind::Unwritable => "unwritable",
             RecordErrorKind::MisplacedKey => "misplaced_key",
             RecordErrorKind::Expired => "expired",
             RecordErrorKind::DeletedInput => "deleted_input",
+        }
+    }
+
+    /// What has happened, for those who may not read the record.
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            RecordErrorKind::UnreadableKey => "the key cannot be read",
+            RecordErrorKind::UnreadableValue => "the value cannot be read",
+            RecordErrorKind::NullKey => "the key is NULL",
+            RecordErrorKind::AllNull => "all columns of the value are NULL",
+            RecordErrorKind::NoTimestamp => "the TIMESTAMP column has no valid time",
+            RecordErrorKind::FutureTimestamp => "the record's time is far in the future",
+            RecordErrorKind::Late => "the record's window has closed",
+            RecordErrorKind::MissingVersion => "the table's row for the record's time is gone",
+            RecordErrorKind::Expression => "an expression has failed",
+            RecordErrorKind::OversizedInteger => "an integer is too large for BIGINT, and is NULL",
+            RecordErrorKind::TooLarge => "the record or its result exceeds a limit",
+            RecordErrorKind::Unwritable => "the result cannot be written",
+            RecordErrorKind::MisplacedKey => "the key is also in another partition",
+            RecordErrorKind::Expired => "results are older than their topic's retention",
+            RecordErrorKind::DeletedInput => "records were deleted before the query read them",
         }
     }
 
@@ -73,6 +97,7 @@ impl RecordErrorKind {
                 | RecordErrorKind::AllNull
                 | RecordErrorKind::FutureTimestamp
                 | RecordErrorKind::Expression
+                | RecordErrorKind::OversizedInteger
         )
     }
 
@@ -91,6 +116,7 @@ impl RecordErrorKind {
             RecordErrorKind::AllNull
             | RecordErrorKind::FutureTimestamp
             | RecordErrorKind::Expression
+            | RecordErrorKind::OversizedInteger
             | RecordErrorKind::MisplacedKey
             | RecordErrorKind::Expired
             | RecordErrorKind::DeletedInput => None,

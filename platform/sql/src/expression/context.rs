@@ -22,8 +22,8 @@ const CALL_STEPS: usize = 100;
 /// The maximum number of function errors that are kept for one record.
 const ERRORS_MAX: usize = 100;
 
-/// The reason why an expression has no value for a row. The value becomes NULL, and the processing log records the
-/// reason.
+/// The reason why an expression has no value for a row. The value becomes NULL, and EXPLAIN shows a sample of
+/// such reasons.
 pub(crate) type EvalError = String;
 
 /// The evaluation context of one task. The caller passes in the time and the random seed, so a replay gives the same

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_formats::data::{self, Kind, Schema, logical};
+use klamm_formats::json::undeclared::REST;
 use klamm_formats::json::{JsonConverter, ONE_OF, raw, show};
 use klamm_formats::mapping::{SchemaMapping, mark};
 use klamm_formats::meter::{ChargeRefused, charge_items};
@@ -19,7 +20,7 @@ use super::json;
 use crate::types::Type;
 use crate::value::{Row, Value, decimal_from_double, double_text, round_half_up};
 
-/// Decodes the body of a key or value to a row.
+/// Decodes the body of a key or value to a row. A STRING column named [`REST`] gets what a JSON Schema does not declare.
 ///
 /// # Errors
 /// Names a value that cannot be decoded, or whose type differs from its column's.
@@ -29,6 +30,21 @@ pub(crate) fn read(
     columns: &[Column],
     is_unwrapped: bool,
 ) -> Result<Row, String> {
+    let mut row = read_declared(codec, body, columns, is_unwrapped)?;
+    if codec.language() == SchemaType::Json
+        && !is_unwrapped
+        && let Some(at) = (columns.iter())
+            .position(|column| column.name.eq_ignore_ascii_case(REST) && column.ty == Type::String)
+        && row[at].is_null()
+        && let Some(rest) = codec.undeclared(body)
+    {
+        charge_items::<u8>(rest.len())?;
+        row[at] = Value::text(rest);
+    }
+    Ok(row)
+}
+
+fn read_declared(codec: &Codec, body: &Bytes, columns: &[Column], is_unwrapped: bool) -> Result<Row, String> {
     // JSON carries its own member names, so columns may also read members that the schema does not describe.
     if is_plain_json(codec, columns) {
         return json::read_row(body, columns, is_unwrapped);
@@ -240,6 +256,7 @@ impl ColumnDecoder<'_> {
                 json::read_value(&serde_json::Value::from(text.as_str()).to_string(), ty)?
             }
             (Data::Int(number), ..) => convert_integer(*number, schema, ty)?,
+            (Data::BigNumber(digits), ..) => json::read_value(digits, ty)?,
             (Data::Boolean(value), _, Type::Boolean) => Value::Boolean(*value),
             (Data::Boolean(value), _, Type::String) => Value::text(value.to_string()),
             (Data::Float(number), kind, _) => {

@@ -23,6 +23,7 @@ pub(crate) mod infer;
 pub(crate) mod json;
 pub(crate) mod json_schema;
 mod kafka;
+pub(crate) mod oversized;
 pub(crate) mod protobuf;
 
 pub(crate) use column::{Column, RecordSide, columns_of, index_of_name, type_of};

@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 use super::connect::ConnectSession;
 use super::entities::{RestError, entity};
 use super::node::Server;
-use crate::language::{ConnectorStatement, CreateConnector};
+use crate::language::{ConnectorStatement, CreateConnector, Statement, has_connector_settings, statements};
 
 const CLASS: &str = "connector.class";
+/// What stands for the value of a setting, as in ksqlDB.
+const MASK: &str = "[string]";
 const NOT_FOUND: u32 = 40400;
 
 /// A name as one segment of a path.
@@ -163,17 +165,37 @@ async fn create(connector: &CreateConnector, connect: &ConnectSession) -> Result
     }
     let request = json!({ "name": name, "config": config });
     let info = connect.request(Method::POST, "/connectors", Some(&request)).await;
-    let info = info.map_err(failed_to("create connector"))?;
+    let mut info = info.map_err(failed_to("create connector"))?;
+    let settings = info.get_mut("config").and_then(Value::as_object_mut);
+    for (setting, value) in settings.into_iter().flatten() {
+        if ![CLASS, "name"].contains(&setting.as_str()) {
+            *value = MASK.into();
+        }
+    }
     // Klamm's Connect names the settings that it does not know, or that have no effect.
     let warnings = elements(&validated["warnings"]).map(|message| json!({ "message": message }));
     let details = json!({ "info": info, "warnings": Value::from_iter(warnings) });
     Ok(entity("connector_info", text, details))
 }
 
+/// One statement as a shell may store it: without the values of a connector's settings. `None` if it may have such values,
+/// and cannot be parsed.
+pub fn without_secrets(text: &str) -> Option<String> {
+    if !has_connector_settings(text) {
+        return Some(text.to_owned());
+    }
+    match &statements(text).ok()?.first()?.statement {
+        Statement::Connector(ConnectorStatement::Create(connector)) => {
+            Some(masked_statement(connector) + ";")
+        }
+        _ => Some(text.to_owned()),
+    }
+}
+
 /// The statement without the values of its settings, as clients log the text of responses.
 fn masked_statement(connector: &CreateConnector) -> String {
     let settings = connector.settings.iter().map(|(name, value)| {
-        let value = if name == CLASS { value.as_str() } else { "[string]" };
+        let value = if name == CLASS { value.as_str() } else { MASK };
         format!("'{}'='{}'", name.replace('\'', "''"), value.replace('\'', "''"))
     });
     format!(
@@ -237,7 +259,6 @@ fn summary(status: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::language::{Statement, statements};
 
     fn parsed(text: &str) -> CreateConnector {
         match statements(text).unwrap().remove(0).statement {
@@ -262,6 +283,20 @@ mod tests {
         for wrong in ["'a'='1', 'a'='2'", "'a'=NULL"] {
             assert!(statements(&format!("CREATE SINK CONNECTOR c WITH ({wrong})")).is_err());
         }
+    }
+
+    #[test]
+    fn a_shell_stores_no_password_even_of_a_statement_with_a_mistake() {
+        let stored = without_secrets("CREATE SINK CONNECTOR c WITH ('password'='hunter2');");
+        assert_eq!(
+            stored.unwrap(),
+            "CREATE SINK CONNECTOR `C` WITH ('password'='[string]');"
+        );
+        assert_eq!(
+            without_secrets("CREATE CONNECTOR c WITH ('password'='hunter2');"),
+            None
+        );
+        assert_eq!(without_secrets("SHOW STREAMS;").unwrap(), "SHOW STREAMS;");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use klamm_monitoring::account::RecordAccount;
 use klamm_support::sync::lock;
 
 pub use self::connect::ConnectClient;
+pub use self::connectors::without_secrets;
 use self::node::Server;
 use self::persistent::QueryHealth;
 pub use self::persistent::QueryProgress;

@@ -2,7 +2,8 @@
 //! each error to the topic of ksqlDB's stream `KSQL_PROCESSING_LOG`.
 //!
 //! The log has its own producer, outside the transactions of queries, so that a problem with its topic cannot stop
-//! them. After a crash, an entry may be duplicated or missing.
+//! them. After a crash, an entry may be duplicated or missing. All queries share the log, so it has nothing of a record's
+//! content.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,16 +98,18 @@ impl ErrorCounts {
             .faults_by_reason
             .entry(record_error.reason.name())
             .or_default();
+        let location = format!("{topic}-{} at offset {}", record.partition, record.offset);
+        let mut logged = format!("{location}: {}", record_error.reason.description());
+        if let Some(column) = source.and_then(|source| failed_column(record_error, source)) {
+            logged = format!("{logged}, in the column {column}");
+        }
         // A message may quote a value of any size.
-        let mut message = format!(
-            "{topic}-{} at offset {}: {:.1000}",
-            record.partition, record.offset, record_error.message
-        );
+        let mut message = format!("{location}: {:.1000}", record_error.message);
         let source = source.filter(|_| counted.count < HINTS_MAX);
         if let Some(hint) = source.and_then(|source| hint(record_error.reason, source, record)) {
             message = format!("{message}; {hint:.300}");
         }
-        tracing::debug!("query {query}: {message}");
+        tracing::debug!("query {query}: {logged}");
         if counted.count == 0 {
             counted.sample.clone_from(&message);
         }
@@ -114,7 +117,7 @@ impl ErrorCounts {
         counted.dropped_at = record_error.reason.drops_rows().then(Instant::now);
         self.faults += 1;
         if let Some(log) = log {
-            log.write(entry(record_error.reason, &message, origin).to_string())
+            log.write(entry(record_error.reason, &logged, origin).to_string())
                 .await;
         }
         self.last_fault = Some(message);
@@ -172,8 +175,19 @@ impl ErrorCounts {
     }
 }
 
-/// Builds a log entry in ksqlDB's format. As in ksqlDB by default, the entry omits the record, but its message may
-/// quote a value.
+/// The column in the path that ends the message of an error. The rest of the path may have the keys of a map.
+fn failed_column<'a>(record_error: &RecordError, source: &'a DataSource) -> Option<&'a str> {
+    let (_, path) = record_error.message.rsplit_once(", path: $.")?;
+    let name = path.split(['.', '[']).next()?;
+    let mut names = source
+        .key
+        .iter()
+        .chain(&source.value)
+        .map(|column| column.name.as_str());
+    names.find(|column| column.eq_ignore_ascii_case(name))
+}
+
+/// Builds a log entry in ksqlDB's format.
 fn entry(reason: RecordErrorKind, message: &str, origin: ErrorOrigin<'_>) -> Value {
     let cause = [reason.name()];
     let unreadable = |target| {

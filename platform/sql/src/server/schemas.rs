@@ -21,7 +21,7 @@ use crate::engine::{
 use crate::expression::EvalError;
 use crate::format::{
     Column, Format, FormatKind, RecordSide, avro, columns_of, decode, encode, infer, json, json_schema,
-    protobuf, type_of,
+    oversized, protobuf, type_of,
 };
 use crate::plan::Sink;
 use crate::types::{TYPE_NODES_MAX, Type};
@@ -348,7 +348,15 @@ impl SchemaCache {
             };
             let read = |codec: &Codec, body| {
                 decode_metered(source, record, || {
-                    decode::read(codec, &body, part.columns, part.is_unwrapped())
+                    let is_unwrapped = part.is_unwrapped();
+                    match decode::read(codec, &body, part.columns, is_unwrapped) {
+                        // Keys must stay different, so none becomes NULL.
+                        Err(error) if part.side == RecordSide::Value => {
+                            let read = oversized::read(codec, &body, part.columns, is_unwrapped);
+                            read.map(|(row, message)| (row, Some(message))).ok_or(error)
+                        }
+                        read => read.map(|row| (row, None)),
+                    }
                 })
             };
             let row = match frame::split(content, frame::header(&record.headers, header(part.side))) {
@@ -361,7 +369,10 @@ impl SchemaCache {
                 },
             };
             match row {
-                Ok(row) => *columns = Some(row),
+                Ok((row, oversized_integer)) => {
+                    *columns = Some(row);
+                    all.oversized_integer = all.oversized_integer.take().or(oversized_integer);
+                }
                 Err(error) => {
                     return Ok(Err(
                         reason.with(format!("Error deserializing {:?}: {error}", part.side))
