@@ -14,6 +14,7 @@ use std::sync::Arc;
 pub(crate) use changes::{
     change_config, change_mode, delete_config, delete_context, delete_mode, delete_subject, delete_version,
 };
+use klamm_formats::json::Json;
 pub(crate) use registration::register;
 use serde::Deserialize;
 
@@ -54,6 +55,19 @@ pub struct SchemaCandidate {
 }
 
 impl SchemaCandidate {
+    /// `None` unless it is a JSON Schema with a number that a double would change.
+    fn with_rounded_numbers(&self) -> Option<SchemaCandidate> {
+        let text = self
+            .schema
+            .as_deref()
+            .filter(|_| self.schema_type.as_deref() == Some("JSON"))?;
+        let rounded = Json::parse(text).ok()?;
+        (rounded != Json::parse_exact(text).ok()?).then(|| SchemaCandidate {
+            schema: Some(rounded.to_string()),
+            ..self.clone()
+        })
+    }
+
     fn language(&self) -> Result<SchemaType, RegistryError> {
         let Some(name) = &self.schema_type else {
             return Ok(SchemaType::Avro);
@@ -252,8 +266,15 @@ pub(crate) fn look_up(
     filter: DeletedFilter,
 ) -> Result<Option<Arc<Version>>, RegistryError> {
     let normalise = normalise || state.config_for(Some(subject)).is_on("normalize");
-    let read = read(state, subject, candidate, normalise, false)?;
-    Ok(find(state, subject, &read, filter).cloned())
+    let find_as = |candidate: &SchemaCandidate| {
+        let read = read(state, subject, candidate, normalise, false)?;
+        Ok::<_, RegistryError>(find(state, subject, &read, filter).cloned())
+    };
+    match find_as(candidate)? {
+        // Releases up to 0.6 have stored long numbers as doubles, and producers still look those schemas up.
+        None if let Some(rounded) = candidate.with_rounded_numbers() => find_as(&rounded),
+        found => Ok(found),
+    }
 }
 
 fn find<'a>(

@@ -165,13 +165,16 @@ fn amend(tags: &mut Vec<String>, added: &[String], removed: &[String]) {
     tags.retain(|tag| unwanted.insert(tag.clone()));
 }
 
-/// The text of `new` with the tags of `old`. The tags of a field that `new` lacks go with the field.
+/// The text of `new` with the tags of `old`. A field keeps them under another name if it has an alias in Avro, or its
+/// number in Protobuf. The tags of a field that `new` lacks go with the field.
 ///
 /// # Errors
 /// If it is unclear which field a tag belongs to.
 pub(crate) fn propagate(old: &ParsedSchema, new: &ParsedSchema) -> Result<String, String> {
     if !matches!((old, new), (ParsedSchema::Json(_), ParsedSchema::Json(_))) {
-        return Ok(change(new, &find(old)?, &[])?.text);
+        let mut tagged = find(old)?;
+        tagged.extend(renamed_tags(&tagged, old, new));
+        return Ok(change(new, &tagged, &[])?.text);
     }
     // Each walk of a schema has the same order, so a number stands for a record or field.
     let mut had = Vec::new();
@@ -224,6 +227,29 @@ pub(crate) fn propagate(old: &ParsedSchema, new: &ParsedSchema) -> Result<String
     })
 }
 
+/// The tags of `old` once more, for the records and fields that `new` has under another name.
+fn renamed_tags(tagged: &[Tagged], old: &ParsedSchema, new: &ParsedSchema) -> Vec<Tagged> {
+    let mut renamed = Vec::new();
+    for one in tagged {
+        let (is_field, path) = one.key();
+        let new_paths = match (old, new) {
+            (ParsedSchema::Avro(_), ParsedSchema::Avro(new)) => new.paths_with_alias(&path, is_field),
+            (ParsedSchema::Protobuf(old), ParsedSchema::Protobuf(new)) if is_field => {
+                Vec::from_iter(old.renamed_field(&path, new))
+            }
+            _ => Vec::new(),
+        };
+        renamed.extend(new_paths.into_iter().map(|entity_path| Tagged {
+            schema_entity: Entity {
+                entity_path,
+                entity_type: one.schema_entity.entity_type,
+            },
+            tags: one.tags.clone(),
+        }));
+    }
+    renamed
+}
+
 fn digest(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -235,7 +261,7 @@ fn walk(schema: &ParsedSchema, branches: BranchNaming, visit: &mut TagVisitor) -
     if let ParsedSchema::Protobuf(file) = schema {
         return Ok(file.with_tags(visit));
     }
-    let mut tree = Json::parse(&schema.canonical()).map_err(|error| error.to_string())?;
+    let mut tree = Json::parse_exact(&schema.canonical()).map_err(|error| error.to_string())?;
     match schema {
         ParsedSchema::Avro(_) => walk_avro(&mut tree, "", visit),
         _ => walk_json_schema(&mut tree, "", false, branches, visit),
@@ -514,6 +540,52 @@ mod tests {
                 change(&added, &wrong, &[]).unwrap().unmatched.as_deref(),
                 Some(record)
             );
+        }
+    }
+
+    #[test]
+    fn a_renamed_field_keeps_its_tags() {
+        let record = |name: &str, field: &str| {
+            format!(
+                r#"{{"type":"record","namespace":"shop",{name},"fields":[{{{field},"type":"string"}},{{"name":"city","type":"string"}}]}}"#
+            )
+        };
+        let avro = record(r#""name":"User""#, r#""name":"email","confluent:tags":["PII"]"#);
+        let message = |field: &str| {
+            format!("syntax = 'proto3'; message User {{ message Card {{ {field}; string city = 2; }} }}")
+        };
+        let protobuf = message(r#"string email = 1 [(confluent.field_meta).tags = "PII"]"#);
+        let aliased = r#""name":"mail","aliases":["email"]"#;
+        for (language, old, new, expected) in [
+            (
+                SchemaType::Avro,
+                &avro,
+                record(r#""name":"User""#, aliased),
+                "shop.User.mail PII",
+            ),
+            (
+                SchemaType::Avro,
+                &avro,
+                record(r#""name":"Person","aliases":["User"]"#, aliased),
+                "shop.Person.mail PII",
+            ),
+            (
+                SchemaType::Avro,
+                &avro,
+                record(r#""name":"User""#, r#""name":"zip""#),
+                "",
+            ),
+            (
+                SchemaType::Protobuf,
+                &protobuf,
+                message("string mail = 1"),
+                "User.Card.mail PII",
+            ),
+            (SchemaType::Protobuf, &protobuf, message("string zip = 3"), ""),
+        ] {
+            let parsed = |text: &str| parse(language, text, &[], true).unwrap();
+            let text = propagate(&parsed(old), &parsed(&new)).unwrap();
+            assert_eq!(listed(&parsed(&text)).concat(), expected);
         }
     }
 

@@ -173,9 +173,12 @@ impl Seed {
     #[cfg(feature = "registry")]
     async fn register(&self, schema: &Schema, cluster: &Cluster) -> Result<(), Failure> {
         let file = schema.file.as_deref().map(|file| self.beside(file));
-        let text = match (schema.schema.as_ref().map(YamlValue::parsed), &file) {
-            (Some(Value::String(text)), None) => text,
-            (Some(value), None) => value.to_string(),
+        let inline = schema
+            .schema
+            .as_ref()
+            .map(|schema| schema.json_with_numbers(&self.text));
+        let text = match (inline, &file) {
+            (Some(json), None) => serde_json::from_str(&json).unwrap_or(json),
             (None, Some(file)) => crate::options::read_text(Some(file))?,
             _ => return Err(Failure::Message("it needs either `schema` or `file`".to_owned())),
         };
@@ -396,8 +399,12 @@ mod tests {
         let schema = "{enum: [0x1F, 1_000, 1.10, '7', ~], maximum: 99999999999999999999}";
         let seed = Seed::parse(format!("schemas: [{{subject: a, schema: {schema}}}]")).unwrap();
         assert_eq!(
-            seed.schemas[0].schema.as_ref().unwrap().parsed(),
-            serde_json::json!({"enum": [31, 1000, 1.1, "7", null], "maximum": 1e20})
+            seed.schemas[0]
+                .schema
+                .as_ref()
+                .unwrap()
+                .json_with_numbers(&seed.text),
+            r#"{"enum":[31,1000,1.10,"7",null],"maximum":99999999999999999999}"#
         );
     }
 

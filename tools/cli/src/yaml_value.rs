@@ -53,38 +53,42 @@ impl Default for Content {
 impl YamlValue {
     /// The value in JSON. A number that JSON would spell in another way, such as `+41` or `0x1F`, is a text.
     pub(crate) fn json(&self, file: &str) -> String {
+        self.json_with(file, &|typed, read| {
+            // With a tag, as in `!!int "7"`, and a fraction such as `.5`.
+            if typed.trim_start_matches('-').starts_with(['"', '\'', '.']) {
+                return read.to_owned();
+            }
+            Value::from(typed).to_string()
+        })
+    }
+
+    /// Like [`YamlValue::json`], but such a number is what the parser has read, so `0x1F` is 31.
+    #[cfg(feature = "registry")]
+    pub(crate) fn json_with_numbers(&self, file: &str) -> String {
+        self.json_with(file, &|_, read| read.to_owned())
+    }
+
+    /// `respell` gets a number that is no JSON, as it was typed and as the parser has read it.
+    fn json_with(&self, file: &str, respell: &dyn Fn(&str, &str) -> String) -> String {
         match &self.content {
             Content::Plain(json) => json.clone(),
             Content::Number(read) => {
                 let typed = self.span.clone().and_then(|span| file.get(span)).unwrap_or(read);
-                let is_json = |text: &str| text.parse::<serde_json::Number>().is_ok();
-                match typed.trim_start_matches('-') {
-                    _ if is_json(typed) => typed.to_owned(),
-                    // With a tag, as in `!!int "7"`, and a fraction such as `.5`.
-                    rest if rest.starts_with(['"', '\'', '.']) => read.clone(),
-                    _ => Value::from(typed).to_string(),
+                match typed.parse::<serde_json::Number>() {
+                    Ok(_) => typed.to_owned(),
+                    Err(_) => respell(typed, read),
                 }
             }
             Content::List(all) => {
-                let all: Vec<_> = all.iter().map(|one| one.json(file)).collect();
+                let all: Vec<_> = all.iter().map(|one| one.json_with(file, respell)).collect();
                 format!("[{}]", all.join(","))
             }
             Content::Members(all) => {
                 let member = |(name, one): (&String, &YamlValue)| {
-                    format!("{}:{}", Value::from(name.as_str()), one.json(file))
+                    format!("{}:{}", Value::from(name.as_str()), one.json_with(file, respell))
                 };
                 format!("{{{}}}", all.iter().map(member).collect::<Vec<_>>().join(","))
             }
-        }
-    }
-
-    /// The value with its numbers as the parser has read them, so `0x1F` is 31. An integer beyond 64 bits is rounded.
-    #[cfg(feature = "registry")]
-    pub(crate) fn parsed(&self) -> Value {
-        match &self.content {
-            Content::Plain(json) | Content::Number(json) => serde_json::from_str(json).unwrap_or_default(),
-            Content::List(all) => all.iter().map(YamlValue::parsed).collect(),
-            Content::Members(all) => all.iter().map(|(name, one)| (name, one.parsed())).collect(),
         }
     }
 
