@@ -1,23 +1,23 @@
 //! `klamm connector`: connectors, by the REST interface of Klamm's or Kafka's Connect.
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use klamm_client::Admin;
 use klamm_security::{Secret, redact};
-use klamm_support::{properties, web};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use klamm_support::web;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::options::read_text;
 use crate::{
-    Access, ExecuteArgs, Failure, Format, FormatArgs, Report, Table, connect, connector_resource,
-    show_results,
+    Access, ExecuteArgs, Failure, Format, FormatArgs, Report, Table, connect, connector_file, show_results,
 };
 
 const LOCAL_SERVER: &str = "http://127.0.0.1:8083";
+
+const CLASS_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.');
 
 /// A request that fails after a time in this range has reached a slow server, and not a missing one.
 const SLOW: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(40);
@@ -53,7 +53,7 @@ enum Action {
     Set {
         #[command(flatten)]
         named: ConnectorName,
-        /// The configuration, as JSON, a properties file or a Strimzi KafkaConnector; standard input by default.
+        /// The configuration, in a .json, .yaml or .properties file; standard input by default.
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
@@ -116,9 +116,9 @@ pub(crate) async fn run(arguments: Connector) -> Result<(), Failure> {
             return Ok(table.show(format)?);
         }
         Action::Set { named, file } => {
-            server
-                .set(&named.name, &settings(file.as_deref(), &named.name)?)
-                .await?;
+            let settings = connector_file::read(file.as_deref(), &named.name)?;
+            server.set(&named.name, &settings).await?;
+            server.print_warnings(&named.name, settings).await;
             return done(named, "set", format);
         }
         Action::Delete { named, confirm } if !confirm.execute => {
@@ -183,40 +183,8 @@ async fn describe(server: &Server, name: &str) -> Result<Report, Failure> {
         settings.row([json!(name), json!(value)]);
     }
     report.table("settings", settings);
+    server.print_warnings(name, config).await;
     Ok(report)
-}
-
-/// The settings in a file: a KafkaConnector, properties, a JSON object, or one that has them as `config`, as for `POST /connectors`.
-fn settings(file: Option<&Path>, connector: &str) -> Result<Value, Failure> {
-    let text = read_text(file)?;
-    let name = file.map_or("standard input".into(), Path::to_string_lossy);
-    if connector_resource::is_in(&text) {
-        let settings = connector_resource::settings(&text, connector);
-        return settings.map_err(|problem| Failure::Message(format!("{name}: {problem}")));
-    }
-    if !text.trim_start().starts_with('{') {
-        let all = properties::parse(&name, text.as_bytes()).map_err(Failure::Message)?;
-        if all.iter().all(|set| set.name != "connector.class") {
-            let problem = format!(
-                "{name} is neither a JSON object, a KafkaConnector nor properties with connector.class"
-            );
-            return Err(Failure::Message(problem));
-        }
-        // Kafka's parser of settings drops the blanks at the end of a value too.
-        return Ok(all.iter().map(|set| (&*set.name, set.value.trim_end())).collect());
-    }
-    let json = serde_json::from_str(&text);
-    let mut json: Value = json.map_err(|error| Failure::Message(format!("{name}: {error}")))?;
-    if !json["config"].is_object() {
-        return Ok(json);
-    }
-    let mut members = json.as_object().into_iter().flat_map(|members| members.keys());
-    match members.find(|member| !matches!(member.as_str(), "name" | "config" | "tasks" | "type")) {
-        Some(member) => Err(Failure::Message(format!(
-            "{name}: this command does not support `{member}`"
-        ))),
-        None => Ok(json["config"].take()),
-    }
 }
 
 fn path(name: &str, rest: &str) -> String {
@@ -248,6 +216,25 @@ impl Server {
         self.request("PUT", &path(name, "/config"), Some(settings))
             .await
             .map(drop)
+    }
+
+    /// Prints what the worker has to say about settings that it takes, such as those that have no effect.
+    async fn print_warnings(&self, name: &str, mut settings: Value) {
+        let Some(class) = settings["connector.class"].as_str() else {
+            return;
+        };
+        let class = utf8_percent_encode(class.trim(), CLASS_ESCAPES);
+        let path = format!("/connector-plugins/{class}/config/validate");
+        settings["name"] = name.into();
+        // A user who may only read a connector may not validate settings, and the command has done its work.
+        let validated = self
+            .request("PUT", &path, Some(&settings))
+            .await
+            .unwrap_or_default();
+        let warnings = validated["warnings"].as_array().into_iter().flatten();
+        for warning in warnings.filter_map(Value::as_str) {
+            eprintln!("warning: {warning}");
+        }
     }
 
     /// Makes sure that the server belongs to the cluster that the user has named for all commands.

@@ -12,6 +12,7 @@ mod codec;
 mod command;
 mod config;
 mod connector;
+mod connector_file;
 mod connector_resource;
 mod consume;
 mod elect;
