@@ -64,8 +64,8 @@ impl InstanceSettings {
             },
             auto_commit: auto_commit.unwrap_or(true),
             read_committed: match word("isolation.level").as_deref() {
-                Some("read_committed") => true,
-                Some("read_uncommitted") | None => false,
+                Some("read_committed") | None => true,
+                Some("read_uncommitted") => false,
                 Some(_) => return Err(wrong("isolation.level", "read_committed or read_uncommitted")),
             },
             min_bytes: count("fetch.min.bytes")?.map_or(1, bytes),
