@@ -80,10 +80,10 @@ def test_a_tolerant_source_leaves_out_each_record_that_a_broker_refuses(platform
 
 def test_the_command_line_warns_of_settings_without_effect_and_a_converter_needs_its_class(platform, tmp_path):
     _, connect = platform
-    settings = {"connector.class": "ProgramSink", "program": "none", "topics": "t"}
-    file = tmp_path / "sink.yaml"
+    settings = {"connector.class": "DatagenConnector", "kafka.topic": "users", "quickstart": "users", "iterations": 1}
+    file = tmp_path / "users.yaml"
     file.write_text(json.dumps(settings | {"errors.tolerence": "all"}))
-    for words in (["set", "sink", str(file)], ["describe", "sink"]):
+    for words in (["set", "users", str(file)], ["describe", "users"]):
         assert "warning: errors.tolerence is unknown" in klamm("connector", *words, KLAMM_CONNECT=connect.address).stderr
     with pytest.raises(Refused, match=r"set value\.converter too"):
-        connect.ask("PUT", "/connectors/sink/config", settings | {"value.converter.schemas.enable": False})
+        connect.ask("PUT", "/connectors/users/config", settings | {"value.converter.schemas.enable": False})
