@@ -110,7 +110,12 @@ def is_equal(lake, table):
     def has_marker():
         lake.command("table", "sync", table.topic, "--timeout", "120", check=False)
         return any(row.get("marker") == table.marker for row in lake.rows(name))
-    eventually(has_marker, f"the changes of {table.name}", 300)
+
+    def has_stopped():
+        return lake.list()[table.topic]["state"] == "stopped"
+    eventually(lambda: has_marker() or has_stopped(), f"the changes of {table.name}", 300)
+    if has_stopped():
+        return False
     iceberg, db, expected = lake.catalog().load_table(("klamm", name)), lake.duckdb(), table.expected()
     db.execute("SET TimeZone = 'UTC'")
     readers = [lambda where: iceberg.scan(row_filter=where).to_arrow(), lambda where: db.sql(f"SELECT * FROM lake.klamm.{name} WHERE {where}").to_arrow_table()]

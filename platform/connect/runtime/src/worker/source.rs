@@ -332,7 +332,7 @@ impl SourceWriter<'_> {
         Ok([converted.map(OutgoingItem::Record), notice])
     }
 
-    fn notice_for(&mut self, record: Record, cause: String) -> OutgoingItem {
+    fn notice_for(&self, record: Record, cause: String) -> OutgoingItem {
         let topic = self.pipeline.topic_of(record);
         OutgoingItem::StaleNotice { topic, cause }
     }
