@@ -11,7 +11,14 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from copies import Objects
 from databases import ClickHouse, Postgres, Redis
 from search_servers import Front, Mock
-from test_connect import PLAIN, beside_connect, change_capture, eventually, produce, seed
+from test_connect import (
+    PLAIN,
+    beside_connect,
+    change_capture,
+    eventually,
+    produce,
+    seed,
+)
 from test_sinks import JSON_KEYS, TYPED, UNAVAILABLE, UNWRAP, copier, event, jdbc, typed
 from unanswered import wait_for_offset
 from worker import read
@@ -157,6 +164,23 @@ def test_a_sink_that_applies_truncate_events_follows_an_emptied_and_a_replaced_t
     sql("""BEGIN; CREATE TABLE next_stock (id int PRIMARY KEY); INSERT INTO next_stock VALUES (3);
         DROP TABLE stock; ALTER TABLE next_stock RENAME TO stock; COMMIT""")
     eventually(lambda: (servers.ids("follower"), servers.ids("archive")), ([3], [1, 2, 3]))
+
+
+def test_a_copy_stops_at_a_dropped_partition_with_the_default_settings(servers):
+    sql = servers.postgres.sql
+    sql("""CREATE TABLE months (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE months_1 PARTITION OF months FOR VALUES IN (1);
+        CREATE TABLE months_2 PARTITION OF months FOR VALUES IN (2, 3); INSERT INTO months VALUES (1), (2)""")
+    topic = capture(servers, "months", {"publish.via.partition.root": True})
+    read(servers.klamm.bootstrap, topic, 2, more=0)
+    settings = table_sink(servers, "debezium", topic, "months_copy")
+    servers.put("months_copy", settings)
+    eventually(lambda: servers.ids("months_copy"), [1, 2])
+    sql("DROP TABLE months_1; INSERT INTO months VALUES (3)")
+    entry = re.search(r"add (\S+) to", servers.failure("months_copy", "partitions of its table were dropped"))[1]
+    sql("DELETE FROM months_copy WHERE id = 1")
+    servers.put("months_copy", settings | {ACCEPTED: entry})
+    servers.connect.wait_for("months_copy")
+    eventually(lambda: servers.ids("months_copy"), [2, 3])
 
 
 def test_no_sink_stores_a_placeholder_and_none_stops_for_a_row_that_is_gone(servers):
