@@ -151,8 +151,12 @@ mod tests {
                 &[Unsafe, Refused],
             ),
             (
-                "column.mask.with.4.chars=a column.mask.hash.MD2.with.salt.x=b",
+                "column.mask.with.4.chars=s.t.a column.mask.hash.MD2.with.salt.x=s.t.b",
                 &[Unsafe],
+            ),
+            (
+                "column.mask.with.4.chars=t.a column.exclude.list=b",
+                &[Unsafe, Unsafe],
             ),
             (
                 "topic.creation.groups=a topic.creation.a.include=x topic.creation.b.include=x topic.creation.enable=true",

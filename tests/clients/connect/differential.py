@@ -13,6 +13,13 @@ from test_connect import change_capture
 # Debezium takes long on a busy machine.
 PATIENCE = 300
 
+# Where Klamm's defaults keep values that Debezium's lose, both get Debezium's.
+DEBEZIUMS_DEFAULTS = {
+    "include.unknown.datatypes": False, "event.converting.failure.handling.mode": "warn", "post.processors": "none",
+    "post.processors.none.type": "io.debezium.processors.reselect.ReselectColumnsPostProcessor",
+    "post.processors.none.reselect.columns.exclude.list": ".*",
+}
+
 
 def records_of(bootstrap, wanted=lambda topic: True):
     """Key, value and headers of all records, by topic."""
@@ -71,7 +78,7 @@ def capture_twice(postgres, captures, sides):
                 # Java's driver waits only seconds for the answer whether there is TLS.
                 "database.sslmode": "disable",
                 "table.include.list": ",".join([f"{capture.name}.emptied", *map(str, capture.tables), f"{capture.name}.done"]),
-                "key.converter.schemas.enable": True, "value.converter.schemas.enable": True, **capture.settings,
+                "key.converter.schemas.enable": True, "value.converter.schemas.enable": True, **DEBEZIUMS_DEFAULTS, **capture.settings,
             }))
     streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"
     wait(lambda: postgres.sql(streaming) == [[str(2 * len(captures))]], workers)

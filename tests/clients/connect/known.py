@@ -70,8 +70,10 @@ KNOWN = {
         lambda d: is_default(d) and re.match(r"timestamptz\(", d.type) and has(d.theirs, r"\.999001Z"),
     "Kafka Connect writes its own dates and times into a header without quotes, and those before 1970 without their day":
         lambda d: d.place == "headers" and d.capture.settings["time.precision.mode"] == "connect" and has(d.theirs, r'k\\":\d+[-:]'),
-    "Masks also hide what only becomes text, like JSON. Debezium marks every column as masked, but hides only text":
+    "Masks also hide what only becomes text, like JSON, and make other columns null. Debezium marks every column as masked, but hides only text":
         lambda d: d.column and d.column.mask in MASKS and d.type not in TEXT_TYPES,
+    "A masked column has no default here, since that is the value of many rows":
+        lambda d: d.column and d.column.mask in MASKS and d.column.default is not None,
     "A placeholder is neither hashed nor cut here, so that readers recognise it":
         lambda d: d.is_unchanged and d.column and d.column.mask and has(d.ours, r"__debezium_unavailable_value|\?!"),
 }

@@ -30,7 +30,7 @@ def test_an_imported_table_without_changes_is_warned_of_until_a_restart_snapshot
     assert db.changes(1) == [("r", {"id": 1, "a": "x"})]
 
 
-def test_bits_keep_their_number_through_debeziums_sink_and_system_versioning_is_named(db, server):
+def test_bits_keep_their_number_through_debeziums_sink(db, server):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, b bit(10)); INSERT INTO t VALUES (1, 0x0201)")
     db.start()
     server.sql("CREATE TABLE blobs (id int PRIMARY KEY, b blob)")
@@ -42,8 +42,5 @@ def test_bits_keep_their_number_through_debeziums_sink_and_system_versioning_is_
         })
     eventually(lambda: server.sql("SHOW TABLES LIKE 'made'"), "the table is created")
     eventually(lambda: server.sql("SELECT made.b + 0, HEX(blobs.b) FROM made, blobs") == [["513", "0201"]], "the bits have arrived")
-    if server.is_mariadb:
-        db.sql("ALTER TABLE t ADD SYSTEM VERSIONING; INSERT INTO t VALUES (2, 0)")
-        db.fails("has system versioning")
     for name in ("made", "blobs"):
         db.connect.ask("DELETE", f"/connectors/{name}")

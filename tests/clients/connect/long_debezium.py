@@ -6,6 +6,7 @@ import json
 import re
 
 from databases import Postgres
+from differential import DEBEZIUMS_DEFAULTS
 from originals import Original, debezium
 from test_connect import change_capture, eventually
 from test_originals import differences, pair  # noqa: F401 (fixtures)
@@ -48,7 +49,8 @@ def transform(kind, **options):
 # The settings of each connector, and the topics to compare with the numbers of their records.
 CONNECTORS = {
     "masks": ({
-        "column.exclude.list": "public.things.tenant", "column.mask.with.3.chars": "public.things.card",
+        "column.exclude.list": "public.things.tenant", "message.key.columns": "public.things:id,tenant",
+        "column.mask.with.3.chars": "public.things.card",
         "column.mask.hash.SHA-256.with.salt.pepper": "public.things.mail", "column.truncate.to.4.chars": "public.things.note",
         "column.mask.hash.v2.MD5.with.salt.pepper": "public.things.name", "provide.transaction.metadata": True,
     }, {"masks.public.things": 5, "masks.transaction": 2}),
@@ -115,7 +117,7 @@ def test_settings_do_what_they_do_in_debezium(pair):
                 worker.ask("PUT", f"/connectors/{name}/config", change_capture(postgres, name, **{
                     "slot.name": f"{side}_{number}", "publication.name": "everything", "plugin.name": "pgoutput",
                     "publication.autocreate.mode": "disabled", "snapshot.mode": "no_data",
-                    "key.converter.schemas.enable": True, "value.converter.schemas.enable": True, **settings,
+                    "key.converter.schemas.enable": True, "value.converter.schemas.enable": True, **DEBEZIUMS_DEFAULTS, **settings,
                 }))
         streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"
         eventually(lambda: postgres.sql(streaming), [[str(2 * len(CONNECTORS))]])

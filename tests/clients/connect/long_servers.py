@@ -113,6 +113,21 @@ def test_capture_goes_on_after_its_server_was_a_standby_for_a_moment(klamm, conn
     connect.ask("DELETE", "/connectors/moment")
 
 
+def test_a_slot_that_was_idle_for_too_long_is_named(klamm, connect, postgres):
+    if postgres.version() < 18:
+        pytest.skip("idle slots end from PostgreSQL 18 on")
+    postgres.sql("CREATE TABLE idle (id int PRIMARY KEY); INSERT INTO idle VALUES (1)")
+    capture(connect, postgres, "idle")
+    changes(klamm, "idle", 1)
+    connect.ask("PUT", "/connectors/idle/pause")
+    postgres.sql("ALTER SYSTEM SET idle_replication_slot_timeout = '1s'; SELECT pg_reload_conf()")
+    eventually(lambda: postgres.sql("CHECKPOINT; SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'idle'"), [["lost"]])
+    postgres.sql("ALTER SYSTEM RESET idle_replication_slot_timeout; SELECT pg_reload_conf()")
+    connect.ask("PUT", "/connectors/idle/resume")
+    connect.wait_for("idle", "FAILED", trace="not in use for longer than idle_replication_slot_timeout")
+    connect.ask("DELETE", "/connectors/idle")
+
+
 def test_published_generated_columns_are_in_changes_chunks_and_keys(klamm, connect, postgres):
     if postgres.version() < 18:
         pytest.skip("generated columns can be published from PostgreSQL 18 on")
@@ -126,7 +141,7 @@ def test_published_generated_columns_are_in_changes_chunks_and_keys(klamm, conne
     changes(klamm, "made", 2)
     connect.ask("POST", "/connectors/made/signal", {"type": "execute-snapshot", "data": {"data-collections": ["public.made"]}})
     row = {"id": 1, "twice": 2}
-    assert changes(klamm, "made", 3) == [("r", row | {"more": 6}), ("u", row), ("r", row)]
+    assert changes(klamm, "made", 3) == [("r", row), ("u", row), ("r", row)]
     assert [json.loads(message.key()) for message in read(klamm.bootstrap, "made.public.made", 3)] == [{"twice": 2}] * 3
     connect.ask("DELETE", "/connectors/made")
 

@@ -97,13 +97,14 @@ def test_year_0_early_dates_zero_dates_and_uuids_that_end_in_zeros_are_not_chang
     assert copied | {"s": copied["s"][-5:]} == {"y": 0, "d": -719162, "z": None, "n": 0, "s": ".100Z", "u": uuid, "i": "1:2::", "f": 1.2345678, "b": 1}
 
 
-def test_the_highest_unsigned_bigint_is_minus_one_with_a_warning_or_precise(db):
+def test_the_highest_unsigned_bigint_stops_the_task_or_is_minus_one_or_precise(db):
     insert = "INSERT INTO t VALUES (18446744073709551615)"
     db.sql(f"CREATE TABLE t (n bigint unsigned); {insert}")
-    db.start()
+    db.ask("PUT", "/config", settings_for(db.server, db.name))
+    db.fails(f"table {db.name}.t, column n: its value is 2^63 or more")
+    db.start(**{"bigint.unsigned.handling.mode": "long"})
     db.sql(insert)
     assert db.changes(2) == [("r", {"n": -1}), ("c", {"n": -1})]
-    db.warns(f"column n of {db.name}.t, numbers from 2^63 on have become negative")
     db.stop()
     db.start(**{"bigint.unsigned.handling.mode": "precise"})
     db.sql(insert)
@@ -332,17 +333,17 @@ def test_a_purged_log_ends_the_task_and_when_needed_copies_again(db):
     assert db.changes(1) == [("r", {"id": 1, "a": "x"})]
 
 
-def test_hidden_columns_stay_hidden_in_the_copy_of_gh_ost_and_a_renamed_table_is_not_copied(db):
+def test_hidden_columns_stay_hidden_in_the_copy_of_gh_ost_and_in_a_renamed_table(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t VALUES (1, 'secret', 'secret')")
     db.start(**{"column.mask.with.1.chars": f"{db.name}.t.a", "column.exclude.list": f"{db.name}.t.b"})
     db.sql("""CREATE TABLE _t_gho LIKE t; INSERT INTO _t_gho SELECT * FROM t; RENAME TABLE t TO _t_del, _t_gho TO t;
         RENAME TABLE t TO backup""")
     assert db.changes(1, "_t_gho") == [("c", {"id": 1, "a": "*"})]
-    db.warns("only under the old name")
+    assert db.changes(1, "backup") == [("r", {"id": 1, "a": "*"})]
     db.sql("INSERT INTO _t_del VALUES (2, 'secret', 'secret')")
     assert db.changes(1, "_t_del") == [("c", {"id": 2, "a": "*"})]
     db.sql("INSERT INTO backup (id) VALUES (2)")
-    assert db.changes(1, "backup") == [("c", {"id": 2, "a": None, "b": None})]
+    assert db.changes(2, "backup")[1] == ("c", {"id": 2, "a": "*"})
 
 
 def test_rows_that_alter_ignore_deletes_or_analyze_updates_are_not_passed_over(db):

@@ -347,8 +347,8 @@ def test_rows_whose_fields_cannot_hold_their_keys_have_different_keys(db):
     db.warns(f"some keys of {db.name}.t0 have the field __exact_key")
 
 
-def test_values_that_a_migration_rewrites_get_a_snapshot_or_a_warning(db):
-    db.sql("""CREATE TABLE t (id int PRIMARY KEY, a decimal(5,2)); INSERT INTO t VALUES (1, 1.25); CREATE TABLE u (a int);
+def test_values_that_a_migration_rewrites_get_a_snapshot(db):
+    db.sql("""CREATE TABLE t (id int PRIMARY KEY, a decimal(5,2)); INSERT INTO t VALUES (1, 1.25); CREATE TABLE u (a int); INSERT INTO u VALUES (NULL);
         CREATE TABLE k (id int PRIMARY KEY); INSERT INTO k VALUES (1)""")
     db.start(**{"decimal.handling.mode": "string", "skipped.operations": "none"})
     db.sql("ALTER TABLE t MODIFY id bigint, MODIFY a decimal(9,2); INSERT INTO t VALUES (2, 2)")
@@ -359,20 +359,18 @@ def test_values_that_a_migration_rewrites_get_a_snapshot_or_a_warning(db):
         RENAME TABLE t TO _t_del, _t_gho TO t; ALTER TABLE k MODIFY id varchar(9); SET sql_mode = ''; ALTER TABLE u MODIFY a int NOT NULL""")
     assert [row["a"] for _, row in db.changes(6)[4:]] == [1, 2]
     assert ids(db, 3, "k") == [("r", 1), ("t", None), ("r", "1")]
-    db.warns(f"may have changed the values of {db.name}.u.a")
+    assert db.changes(3, "u") == [("r", {"a": None}), ("t", None), ("r", {"a": 0})]
 
 
-def test_old_rows_get_the_values_that_no_schema_tells_and_a_wider_key_gets_a_warning(db):
+def test_old_rows_get_the_values_of_added_columns_and_a_wider_key_gets_a_warning(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
     db.start()
-    db.sql("ALTER TABLE t ADD COLUMN a integer DEFAULT 3 NOT NULL; ALTER TABLE t ADD note text; INSERT INTO t VALUES (2, 5, 'x')")
-    assert ids(db, 2) == [("r", 1), ("c", 2)]
-    db.stop()
-    db.sql("ALTER TABLE t ALTER COLUMN a DROP DEFAULT")
-    db.resume()
-    assert db.changes(4)[2:] == [("r", {"id": 1, "a": 3, "note": None}), ("r", {"id": 2, "a": 5, "note": "x"})]
+    db.sql("ALTER TABLE t ADD COLUMN a integer DEFAULT 3 NOT NULL")
+    assert db.changes(2)[1] == ("r", {"id": 1, "a": 3})
+    db.sql("ALTER TABLE t ALTER COLUMN a DROP DEFAULT; ALTER TABLE t ADD note text; INSERT INTO t VALUES (2, 5, 'x')")
+    assert ids(db, 3)[2:] == [("c", 2)]
     db.sql("ALTER TABLE t DROP note; ALTER TABLE t ADD note text")
-    assert db.changes(6)[5] == ("r", {"id": 2, "a": 5, "note": None})
+    assert db.changes(5)[4] == ("r", {"id": 2, "a": 5, "note": None})
     assert db.name not in db.ask("GET", "/status")["tasks"][0].get("trace", "")
     db.sql("ALTER TABLE t MODIFY id bigint")
     db.warns(f"the key (id) of {db.name}.t has another schema")

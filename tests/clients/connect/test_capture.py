@@ -76,7 +76,7 @@ def test_a_hidden_column_is_no_key_for_chunks(klamm, connect, postgres):
     connect.ask("POST", "/connectors/hidden/signal", {"type": "execute-snapshot", "data": asked})
     read(klamm.bootstrap, "hidden.public.hidden_next", 1)
     postgres.sql("INSERT INTO hidden VALUES ('c', 'secret-3')")
-    assert changes(klamm, "hidden", 1) == [("c", {"email": "c"})]
+    assert changes(klamm, "hidden", 3) == [("r", {"email": "a"}), ("r", {"email": "b"}), ("c", {"email": "c"})]
 
 
 def test_a_query_for_the_snapshot_names_columns_in_any_case(klamm, connect, postgres):
@@ -88,7 +88,7 @@ def test_a_query_for_the_snapshot_names_columns_in_any_case(klamm, connect, post
 
 
 def test_a_change_is_read_with_the_types_that_its_table_had_then(klamm, connect, postgres):
-    postgres.sql("CREATE TABLE forms (id int PRIMARY KEY, size text, odd pg_lsn); INSERT INTO forms VALUES (1, 's')")
+    postgres.sql("CREATE TABLE forms (id int PRIMARY KEY, size text); INSERT INTO forms VALUES (1, 's')")
     capture(connect, postgres, "forms")
     changes(klamm, "forms", 1)
     pause(connect, postgres, "forms")
@@ -98,9 +98,8 @@ def test_a_change_is_read_with_the_types_that_its_table_had_then(klamm, connect,
         INSERT INTO forms VALUES (3, 7);
     """)
     connect.ask("PUT", "/connectors/forms/resume")
-    assert [row["size"] for _, row in changes(klamm, "forms", 3)] == ["s", "large", 7]
-    for words in ["public.forms: column size changed from text to int4", "column odd has the unknown type pg_lsn"]:
-        eventually(lambda: words in klamm.log.read_text(), True)
+    assert [row["size"] for _, row in changes(klamm, "forms", 6)] == ["s", "large", 7, 1, 5, 7]
+    eventually(lambda: "public.forms: column size changed from text to int4" in klamm.log.read_text(), True)
 
 
 def test_a_backlog_takes_few_transactions_and_a_bad_value_holds_back_no_earlier_row(klamm, connect, postgres):
@@ -256,8 +255,9 @@ def test_a_connector_that_starts_before_the_first_table_has_each_event_once_and_
         assert operations(klamm, "empty", "orders", 6) == "c1 c2 c3 u2 d3 d1"
     sql(f"ALTER TABLE orders RENAME n TO paid; BEGIN; {first_changes('seeded')}; ALTER TABLE seeded RENAME n TO paid; COMMIT")
     assert events(klamm, "empty.public.orders", 7)[6]["after"] == events(klamm, "empty.public.seeded", 7)[6]["after"] == {"id": 2, "paid": 1}
+    operations(klamm, "empty", "wider", 7)
     sql("INSERT INTO wider VALUES (4); CREATE TABLE private (n int)")
-    assert operations(klamm, "empty", "wider", 6) == "c1 c2 c3 u2 d3 c4"
+    assert operations(klamm, "empty", "wider", 8) == "c1 c2 c3 u2 d3 r1 r2 c4"
 
     def problems():
         with urllib.request.urlopen(f"{klamm.url('admin')}/health") as response:
@@ -396,20 +396,14 @@ def test_a_snapshots_query_computes_in_the_applications_time_zone(klamm, connect
     connect.ask("DELETE", "/connectors/zoned")
 
 
-def test_the_status_names_missing_tables_and_columns_and_values_of_old_rows(connect, postgres):
+def test_the_status_names_missing_tables_and_generated_columns(connect, postgres):
     postgres.sql("""
-        CREATE TABLE named (id int PRIMARY KEY, odd pg_lsn, unwanted pg_lsn, twice int GENERATED ALWAYS AS (id * 2) STORED);
-        CREATE TABLE named_plain (id int PRIMARY KEY, n int); CREATE PUBLICATION named FOR TABLE named, named_plain;
+        CREATE TABLE named (id int PRIMARY KEY, unwanted int GENERATED ALWAYS AS (id) STORED, twice int GENERATED ALWAYS AS (id * 2) STORED);
+        CREATE PUBLICATION named FOR TABLE named;
     """)
     capture(connect, postgres, "named", **{"table.include.list": "public.named.*,public.misspelt", "column.exclude.list": ".*unwanted"})
     trace = connect.wait_for("named", trace="public.misspelt matches no table")["trace"]
-    assert "the columns public.named.odd, whose" in trace and "the generated columns public.named.twice." in trace
-    postgres.sql("""BEGIN; ALTER TABLE named_plain ADD seven int DEFAULT 7, DROP n;
-        ALTER TABLE named ADD filled int NOT NULL DEFAULT 3; ALTER TABLE named ALTER filled DROP DEFAULT; COMMIT""")
-    connect.wait_for("named", trace="filled a column of public.named. The")
-    # A schema has no default for a decimal of variable scale.
-    postgres.sql("ALTER TABLE named_plain ADD rate numeric DEFAULT 1")
-    connect.wait_for("named", trace="filled a column of public.named, public.named_plain. The")
+    assert "the generated columns public.named.twice." in trace
     connect.ask("DELETE", "/connectors/named")
 
 

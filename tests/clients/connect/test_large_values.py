@@ -23,6 +23,11 @@ UNWRAPPED_UPSERTS = {
     "transforms.unwrap.type": "io.debezium.transforms.ExtractNewRecordState",
     "transforms.unwrap.delete.tombstone.handling.mode": "drop",
 }
+WITH_PLACEHOLDERS = {
+    "post.processors": "none",
+    "none.type": "io.debezium.processors.reselect.ReselectColumnsPostProcessor",
+    "none.reselect.columns.exclude.list": ".*",
+}
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +66,7 @@ def test_both_jdbc_sinks_keep_a_large_value_through_an_unwrapped_update(servers)
             "primary.key.mode": "record_key",
         },
     }
-    connect.ask("PUT", "/connectors/shop/config", change_capture(postgres, "shop", **{"table.include.list": "public.staff"}))
+    connect.ask("PUT", "/connectors/shop/config", change_capture(postgres, "shop", **{"table.include.list": "public.staff"}, **WITH_PLACEHOLDERS))
     for name, settings in sinks.items():
         connect.ask("PUT", f"/connectors/{name}/config", UNWRAPPED_UPSERTS | settings | {"table.name.format": name})
 
@@ -111,11 +116,14 @@ def test_a_large_value_is_read_again_across_changed_keys_and_a_placeholder_shows
 
     postgres.sql("BEGIN; UPDATE posts SET views = 2; DELETE FROM posts; COMMIT")
     assert changes(klamm, "posts", 11)[9][1]["content"] == "__debezium_unavailable_value"
-    pause(connect, postgres, "posts")
+    connect.ask("PUT", "/connectors/posts/stop")
+    eventually(lambda: not connect.ask("GET", "/connectors/posts/tasks"), "its task is gone")
+    capture(connect, postgres, "posts", **WITH_PLACEHOLDERS)
     connect.ask("PUT", "/connectors/posts/resume")
+    postgres.sql("INSERT INTO posts VALUES (1, 0, repeat('x', 10000)); UPDATE posts SET views = 1")
     connect.wait_for("posts", trace="public.posts has a placeholder")
     [problem] = problems(admin, "posts")
-    assert problem["name"] == "KlammConnectorIncomplete" and "ReselectColumnsPostProcessor" in problem["advice"]
+    assert problem["name"] == "KlammConnectorIncomplete" and "REPLICA IDENTITY FULL" in problem["advice"]
 
 
 def test_a_skipped_record_and_a_destination_that_rounds_values_show_in_health(servers):

@@ -61,7 +61,9 @@ def test_tables_that_are_created_or_swapped_are_copied_or_named(klamm, connect, 
     postgres.sql("CREATE TABLE swap_small AS SELECT 1 AS n")
     assert changes(klamm, "swap", 1, "_small") == [(None, "r", {"n": 1})]
     postgres.sql("CREATE TABLE swap_keyless AS SELECT generate_series(0, 10000) AS n")
-    connect.wait_for("swap", trace="the first rows are missing, and updates and deletions may be missing for public.swap_keyless")
+    changes(klamm, "swap", 1, "_keyless")
+    postgres.sql("INSERT INTO swap_keyless VALUES (10001)")
+    assert [row["n"] for *_, row in changes(klamm, "swap", 10002, "_keyless")] == list(range(10002))
     postgres.sql("INSERT INTO swap VALUES (3)")
     assert changes(klamm, "swap", 4)[-1] == ({"id": 3}, "c", {"id": 3})
 
@@ -113,7 +115,8 @@ def test_rows_from_before_a_table_got_its_name_are_copied_under_a_publication_fo
     connect.ask("POST", "/connectors/every/mend")
     # The log has all rows of this table, and no copy has been made twice.
     postgres.sql(";".join(f"INSERT INTO every_{table} VALUES (2)" for table in ("plain", "wider", "old", "fresh", "moved")))
-    assert rows("_plain", 2) == rows("_wider", 2) == [("c", 1), ("c", 2)]
+    assert rows("_plain", 2) == [("c", 1), ("c", 2)]
+    assert [op for _, op, _ in changes(klamm, "every", 4, "_wider")] == ["c", "t", "r", "c"]
     assert rows("_old", 2) == rows("_fresh", 2) == rows("_moved", 2) == [("r", 1), ("c", 2)]
 
 
@@ -164,12 +167,11 @@ def test_a_running_task_warns_of_what_makes_its_topics_differ_from_their_tables(
     capture("short", {"publication.autocreate.mode": "disabled", "column.exclude.list": "public.short.hidden"})
     connect.wait_for("short")
     postgres.sql("CREATE TABLE short_new (id int PRIMARY KEY)")
-    expected = ["does not publish delete, so", "leaves out secret of public.short,", "filters the rows of public.short,",
-                "identity of public.short_index lacks", "public.short_late is DEFERRABLE", "public.short_new is not published"]
+    expected = ["does not publish delete, so", "identity of public.short_index lacks", "public.short_late is DEFERRABLE", "public.short_new is not published"]
     eventually(lambda: len(warnings()), len(expected))
     assert all(part in line for part, line in zip(expected, warnings(), strict=True)), warnings()
     postgres.sql("ALTER PUBLICATION short SET (publish = 'insert, update, delete'); DROP TABLE short_index, short_late, short_new")
-    eventually(lambda: len(warnings()), 2)
+    eventually(warnings, [])
 
 
 def test_a_successor_outside_the_users_publication_is_named(klamm, connect, postgres, capture):
@@ -230,19 +232,14 @@ def test_the_retry_of_a_snapshot_repeats_no_row_without_a_key(klamm, connect, po
     assert [op for _, op, _ in changes(klamm, "loose", 5)] == ["r", "r", "t", "r", "c"]
 
 
-def test_rounded_keys_stay_different_and_a_rewritten_table_gets_a_warning(klamm, connect, postgres, capture):
-    postgres.sql("""CREATE TABLE rounded (id numeric, at timestamp, n int, PRIMARY KEY (id, at)); CREATE TABLE rounded_not (id int PRIMARY KEY);
+def test_rounded_keys_stay_different(klamm, postgres, capture):
+    postgres.sql("""CREATE TABLE rounded (id numeric, at timestamp, n int, PRIMARY KEY (id, at));
         INSERT INTO rounded VALUES (1, '1970-01-01'), (1.00000000000000000001, '1970-01-01 00:00:00.0001')""")
     capture("rounded", {"decimal.handling.mode": "double", "time.precision.mode": "connect", "tombstones.on.delete": False})
     changes(klamm, "rounded", 2)
     postgres.sql("DELETE FROM rounded")
     exact = {"__exact_key": "id=1.00000000000000000001,at=1970-01-01 00:00:00.0001"}
     assert [key for key, *_ in changes(klamm, "rounded", 4)] == [{"id": 1, "at": 0}, {"id": 1, "at": 0, **exact}] * 2
-    postgres.sql("TRUNCATE rounded_not; ALTER TABLE rounded ALTER n TYPE int USING n + 1")
-    connect.wait_for("rounded", trace="ALTER TABLE has rewritten public.rounded. If")
-    connect.ask("POST", "/connectors/rounded/signal", {"type": "execute-snapshot", "data": {"data-collections": ["public.rounded"]}})
-    eventually(lambda: [one["offset"]["rewritten"] for one in connect.ask("GET", "/connectors/rounded/offsets")["offsets"]
-                        if "publication" in one["partition"]], ["[]"])
 
 
 def test_the_retry_of_a_snapshot_has_a_partition_that_was_attached_to_a_finished_table(klamm, connect, postgres, capture):

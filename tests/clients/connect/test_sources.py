@@ -102,7 +102,7 @@ def test_columns_are_hidden_and_keys_stay_whole(klamm, postgres, capture):
     """)
     capture("hidden", {
         "table.include.list": "public.(people|cards|names)",
-        "column.exclude.list": ".*tenant", "column.mask.with.2.chars": ".*card",
+        "column.exclude.list": ".*tenant", "message.key.columns": "public.people:id,tenant", "column.mask.with.2.chars": ".*card",
         "column.mask.hash.v2.SHA-256.with.salt.a": "public.people.mail", "replica.identity.autoset.values": ".*:FULL",
         "snapshot.select.statement.overrides": "public.people",
         "snapshot.select.statement.overrides.public.people": "SELECT codes, mail, card, id, tenant FROM people WHERE id = 1",
@@ -162,14 +162,13 @@ def test_a_mend_after_a_copy_alone_keeps_the_slot_that_it_finds(klamm, connect, 
     assert [change["after"]["id"] for _, change in records(klamm, f"{name}.public.{name}", len(expected))] == expected
 
 
-def test_a_copy_alone_may_have_a_generated_key_and_tells_of_what_it_shows_and_ignores(klamm, connect, postgres, capture):
+def test_a_copy_alone_may_have_a_generated_key_and_tells_of_what_it_ignores(klamm, connect, postgres, capture):
     postgres.sql("CREATE TABLE shown (card text, bare text GENERATED ALWAYS AS (replace(card, ' ', '')) STORED); INSERT INTO shown VALUES ('1 2')")
     capture("shown", {"table.include.list": "public.shown", "snapshot.mode": "initial_only", "column.exclude.list": ".*card",
                       "message.key.columns": "public.shown:bare"})
     assert records(klamm, "shown.public.shown", 1)[0][0] == {"bare": "12"}
     connect.ask("POST", "/connectors/shown/signal", {"type": "execute-snapshot", "data": {"data-collections": ["public.shown"]}})
-    for words in ("the generated column bare may show what is hidden", "a signal is ignored: snapshot.mode is initial_only"):
-        eventually(lambda words=words: words in klamm.log.read_text(), True)
+    eventually(lambda: "a signal is ignored: snapshot.mode is initial_only" in klamm.log.read_text(), True)
 
 
 @pytest.mark.parametrize("mode", ["initial", "no_data"])
@@ -184,7 +183,7 @@ def test_a_named_key_is_refused_if_changes_come_without_a_column_of_it(connect, 
     connect.wait_for(name, "FAILED", trace=f"message.key.columns: public.{name}.twice is generated")
 
 
-def test_only_the_first_copy_has_generated_columns_and_no_key_is_cut_short_by_them(klamm, postgres, capture):
+def test_the_first_copy_lacks_generated_columns_as_changes_do_and_no_key_is_cut_short_by_them(klamm, postgres, capture):
     postgres.sql("""
         CREATE TABLE made (id int, twice int GENERATED ALWAYS AS (id * 2) STORED, part int DEFAULT 0, PRIMARY KEY (part, twice));
         INSERT INTO made VALUES (1);
@@ -193,7 +192,7 @@ def test_only_the_first_copy_has_generated_columns_and_no_key_is_cut_short_by_th
     records(klamm, "made.public.made", 1)
     postgres.sql("INSERT INTO made VALUES (2)")
     found = [(key, change["after"]) for key, change in records(klamm, "made.public.made", 2)]
-    assert found == [(None, {"id": 1, "twice": 2, "part": 0}), (None, {"id": 2, "part": 0})]
+    assert found == [(None, {"id": 1, "part": 0}), (None, {"id": 2, "part": 0})]
 
 
 def test_a_partitioned_table_is_copied_followed_and_copied_again_on_a_signal_from_a_topic(klamm, connect, postgres, capture):

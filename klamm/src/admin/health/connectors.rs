@@ -25,7 +25,7 @@ pub(crate) fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str,
         let (what, advice) = match warning {
             DataWarning::Placeholder => (
                 "has written a placeholder in place of a large value that an update did not change",
-                "Its status names the tables. Give it Debezium's ReselectColumnsPostProcessor, or give the tables REPLICA IDENTITY FULL. Then take an incremental snapshot. See docs/use/connect-postgres.md#large-values.",
+                "Its status names the tables. Let it read those values again, or give the tables REPLICA IDENTITY FULL. Then take an incremental snapshot. See docs/use/connect-postgres.md#large-values.",
             ),
             DataWarning::MissedChanges => (
                 "may have missed updates and deletions",

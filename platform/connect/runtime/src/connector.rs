@@ -266,6 +266,18 @@ pub trait Source: Sized + Send + 'static {
         no_signals(signal)
     }
 
+    /// Checks the names in such a signal against the other system. The worker waits only a few seconds for the result.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] rejects the signal. Other errors are left to the task.
+    fn check_signal_names(
+        settings: &Settings,
+        signal: Json,
+    ) -> impl Future<Output = Result<(), ConnectError>> + Send {
+        let _ = (settings, signal);
+        std::future::ready(Ok(()))
+    }
+
     /// Starts a task at the committed positions.
     ///
     /// # Errors

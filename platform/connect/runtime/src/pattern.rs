@@ -5,6 +5,7 @@
 //! Unicode, and `[[:alpha:]]` is a named class.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use klamm_formats::java_regex::{JavaRegex, LiteralIndex, ReplacementToken, StepLimit};
@@ -158,6 +159,79 @@ impl RegexList {
     /// Whether any pattern matches a name.
     pub fn is_match(&self, name: &str) -> bool {
         self.matching(name).next().is_some()
+    }
+}
+
+/// The patterns for names in one setting. A misspelt entry has no effect, so the list reports those that match nothing.
+#[derive(Debug)]
+pub struct NameList {
+    setting: String,
+    patterns: RegexList,
+    /// An entry also matches its own text, since a name may have a sign such as `$`.
+    by_text: BTreeMap<String, usize>,
+}
+
+impl NameList {
+    /// Compiles the entries of a setting. They match in upper or lower case.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] for an invalid pattern.
+    pub fn new(setting: &str, entries: &[impl AsRef<str>]) -> Result<NameList, ConnectError> {
+        let patterns = whole_in_any_case(entries)
+            .map_err(|error| ConnectError::Config(format!("{setting}: {error}")))?;
+        let texts = entries.iter().map(|entry| entry.as_ref().to_owned());
+        Ok(NameList {
+            setting: setting.to_owned(),
+            patterns: patterns.into(),
+            by_text: texts.zip(0..).collect(),
+        })
+    }
+
+    /// The name of its setting.
+    pub fn setting(&self) -> &str {
+        &self.setting
+    }
+
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
+    }
+
+    /// The entries, as they were given.
+    pub fn entries(&self) -> impl Iterator<Item = &str> {
+        self.patterns.patterns.iter().map(|pattern| pattern.text.as_str())
+    }
+
+    fn matching(&self, name: &str) -> impl Iterator<Item = usize> {
+        self.patterns
+            .matching(name)
+            .chain(self.by_text.get(name).copied())
+    }
+
+    /// Whether any entry matches a name.
+    pub fn is_match(&self, name: &str) -> bool {
+        self.matching(name).next().is_some()
+    }
+
+    /// The index of the first entry that matches a name.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.matching(name).min()
+    }
+
+    /// The entries that match none of these names.
+    pub fn unmatched(&self, names: &[impl AsRef<str>]) -> Vec<&str> {
+        let mut counts = vec![0_usize; self.patterns.patterns.len()];
+        for index in names.iter().flat_map(|name| self.matching(name.as_ref())) {
+            counts[index] += 1;
+        }
+        let unmatched = self.entries().zip(counts).filter(|(_, count)| *count == 0);
+        unmatched.map(|(entry, _)| entry).collect()
+    }
+
+    /// A sentence about the entries that match none of these names. `what` is their kind, such as "table".
+    pub fn report(&self, names: &[impl AsRef<str>], what: &str) -> Option<String> {
+        let unmatched = self.unmatched(names).join(", ");
+        (!unmatched.is_empty()).then(|| format!("{}: {unmatched:.500} matches no {what}", self.setting))
     }
 }
 

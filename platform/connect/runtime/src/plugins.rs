@@ -43,6 +43,7 @@ pub struct Plugin {
     pub(crate) plan: fn(Settings, usize) -> BoxFuture<Result<TaskPlan, ConnectError>>,
     pub(crate) run: task::TaskRunner,
     pub(crate) check_signal: fn(&serde_json::Value) -> Result<(), ConnectError>,
+    pub(crate) check_signal_names: fn(Settings, serde_json::Value) -> BoxFuture<Result<(), ConnectError>>,
 }
 
 impl Plugin {
@@ -88,6 +89,9 @@ impl PluginList {
             plan: |settings, tasks_max| Box::pin(async move { S::plan(&settings, tasks_max).await }),
             run: |context| Box::pin(source::run::<S>(context)),
             check_signal: S::check_signal,
+            check_signal_names: |settings, signal| {
+                Box::pin(async move { S::check_signal_names(&settings, signal).await })
+            },
         });
         self
     }
@@ -112,6 +116,7 @@ impl PluginList {
             },
             run: |context| Box::pin(sink::run::<S>(context)),
             check_signal: no_signals,
+            check_signal_names: |_, _| Box::pin(std::future::ready(Ok(()))),
         });
         self
     }

@@ -1,90 +1,90 @@
-//! The lists of tables and columns to capture. Pure.
+//! The lists of tables to capture. Pure.
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::pattern::RegexList;
+use klamm_connect_runtime::pattern::NameList;
 use klamm_connect_runtime::settings::Settings;
 use md5::{Digest, Md5};
 
-/// The include and exclude lists that select the captured tables and columns.
+/// An include list and its exclude list, of which at most one has entries.
+#[derive(Debug)]
+pub(crate) struct NameFilter {
+    pub included: NameList,
+    pub excluded: NameList,
+}
+
+impl NameFilter {
+    /// Parses `WHAT.include.list` and `WHAT.exclude.list`.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] for an invalid pattern, or if both are set.
+    pub(crate) fn from_settings(settings: &Settings, what: &str) -> Result<NameFilter, ConnectError> {
+        let list = |name: String| NameList::new(&name, &settings.list(&name));
+        let included = list(format!("{what}.include.list"))?;
+        let excluded = list(format!("{what}.exclude.list"))?;
+        if !included.is_empty() && !excluded.is_empty() {
+            return Err(ConnectError::Config(format!(
+                "{what}.include.list and {what}.exclude.list are exclusive"
+            )));
+        }
+        Ok(NameFilter { included, excluded })
+    }
+
+    fn has(&self, name: &str) -> bool {
+        (self.included.is_empty() || self.included.is_match(name)) && !self.excluded.is_match(name)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.included.is_empty() && self.excluded.is_empty()
+    }
+}
+
+/// The include and exclude lists that select the captured tables.
 #[derive(Debug)]
 pub(crate) struct CaptureFilters {
-    schemas: (RegexList, RegexList),
-    tables: (RegexList, RegexList),
-    columns: (RegexList, RegexList),
+    pub containers: NameFilter,
+    pub tables: NameFilter,
+    /// The database's term for what holds tables: schema or database.
+    pub container_term: &'static str,
     /// `signal.data.collection`, which is captured whatever the lists say.
     signals: String,
-    /// The patterns of `table.include.list`, as they were given.
-    pub listed: Vec<String>,
     /// A digest of the settings that choose tables.
     pub lists: u32,
 }
 
 impl CaptureFilters {
-    /// Parses the lists from the settings. `container` is the database's term for what holds tables: schema or
-    /// database.
+    /// Parses the lists from the settings.
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid pattern.
     pub(crate) fn from_settings(
         settings: &Settings,
-        container: &str,
+        container_term: &'static str,
     ) -> Result<CaptureFilters, ConnectError> {
-        let patterns = |name: String| {
-            klamm_connect_runtime::pattern::whole_in_any_case(&settings.list(&name))
-                .map(RegexList::from)
-                .map_err(|error| ConnectError::Config(format!("{name}: {error}")))
-        };
-        let both = |what: &str| {
-            let (included, excluded) = (
-                patterns(format!("{what}.include.list"))?,
-                patterns(format!("{what}.exclude.list"))?,
-            );
-            if !included.is_empty() && !excluded.is_empty() {
-                return Err(ConnectError::Config(format!(
-                    "{what}.include.list and {what}.exclude.list are exclusive"
-                )));
-            }
-            Ok((included, excluded))
-        };
         let lists = [
-            &*format!("{container}.include.list"),
-            &*format!("{container}.exclude.list"),
+            &*format!("{container_term}.include.list"),
+            &*format!("{container_term}.exclude.list"),
             "table.include.list",
             "table.exclude.list",
             "signal.data.collection",
         ];
         Ok(CaptureFilters {
             lists: digest(&lists.map(|name| settings.text(name)).join("\n")),
-            listed: settings
-                .list("table.include.list")
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
-            schemas: both(container)?,
-            tables: both("table")?,
-            columns: both("column")?,
+            containers: NameFilter::from_settings(settings, container_term)?,
+            tables: NameFilter::from_settings(settings, "table")?,
+            container_term,
             signals: settings.text("signal.data.collection").replace('"', ""),
         })
-    }
-
-    fn has(lists: &(RegexList, RegexList), name: &str) -> bool {
-        (lists.0.is_empty() || lists.0.is_match(name)) && !lists.1.is_match(name)
     }
 
     /// Whether a table is captured.
     pub(crate) fn table(&self, schema: &str, table: &str) -> bool {
         self.has_signals(schema, table)
-            || (CaptureFilters::has(&self.schemas, schema)
-                && CaptureFilters::has(&self.tables, &format!("{schema}.{table}")))
-    }
-
-    pub(crate) fn excludes_columns(&self) -> bool {
-        !self.columns.1.is_empty()
+            || (self.containers.has(schema) && self.tables.has(&format!("{schema}.{table}")))
     }
 
     /// Whether tables of a schema or database may be read.
     pub(crate) fn container(&self, name: &str) -> bool {
-        CaptureFilters::has(&self.schemas, name)
+        self.containers.has(name)
     }
 
     /// Whether a table's new rows are signals.
@@ -94,29 +94,12 @@ impl CaptureFilters {
 
     /// The index of a table's pattern in `table.include.list`, which is the order of the initial snapshot.
     pub(crate) fn rank(&self, schema: &str, table: &str) -> Option<usize> {
-        let name = format!("{schema}.{table}");
-        self.tables.0.matching(&name).next()
-    }
-
-    /// The patterns of `table.include.list` that match none of these names.
-    pub(crate) fn unmatched(&self, names: &[String]) -> Vec<&str> {
-        let mut unmatched: Vec<_> = self.listed.iter().map(|text| Some(text.as_str())).collect();
-        for position in names.iter().flat_map(|name| self.tables.0.matching(name)) {
-            unmatched[position] = None;
-        }
-        unmatched.into_iter().flatten().collect()
-    }
-
-    /// Whether a column is captured.
-    pub(crate) fn column(&self, schema: &str, table: &str, column: &str) -> bool {
-        CaptureFilters::has(&self.columns, &format!("{schema}.{table}.{column}"))
+        self.tables.included.position(&format!("{schema}.{table}"))
     }
 
     /// Whether the lists leave no table out.
     pub(crate) fn is_all(&self) -> bool {
-        [&self.schemas, &self.tables]
-            .iter()
-            .all(|(included, excluded)| included.is_empty() && excluded.is_empty())
+        self.containers.is_empty() && self.tables.is_empty()
     }
 }
 

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use aws_lc_rs::digest;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::{Kind, Schema, Value};
-use klamm_connect_runtime::pattern::RegexList;
-use klamm_connect_runtime::settings::{RawConfig, items};
 use md5::{Digest, Md5};
 
 use crate::postgres::text_parser::Encoding;
 
 /// The longest mask of asterisks. Every record carries it.
 const STARS_MAX: usize = 1 << 16;
+
+/// Replaces the reason why a value of a masked column cannot be converted, which may quote the value.
+pub(crate) const UNQUOTED_FAILURE: &str = "its value has no place in the type of its column's schema";
 
 /// How a column's values are masked.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,6 +30,8 @@ pub(crate) enum Mask {
     },
     /// The first characters or bytes.
     Truncate(usize),
+    /// Null, for a column that its own mask cannot apply to.
+    Null,
 }
 
 /// A column that a mask is meant for.
@@ -90,39 +93,51 @@ impl Mask {
         })
     }
 
-    /// The schema of a column under this mask; `None` if the mask does not apply. As in Debezium, a mask applies to text,
-    /// and a truncation also to bytes.
-    pub(crate) fn schema(
+    /// The schema of a column under this mask, and the mask to apply; `None` if no value is long enough to be cut. As in
+    /// Debezium, a mask applies to text, and a truncation also to bytes. Other columns become null.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] if that would make a key null.
+    pub(crate) fn for_column(
         &self,
         schema: &Schema,
         table: &str,
         column: &MaskedColumn<'_>,
-    ) -> Option<Arc<Schema>> {
-        let (marked, applies) = match self {
-            Mask::Truncate(most) if column.length.is_some_and(|length| length <= *most) => return None,
-            Mask::Truncate(most) => (
-                schema.clone().with("truncateLength", most.to_string()),
-                column.is_truncatable,
-            ),
-            _ => (schema.clone().with("masked", "true"), schema.kind == Kind::String),
+    ) -> Result<Option<(Arc<Schema>, Mask)>, ConnectError> {
+        let mask = match self {
+            Mask::Truncate(most) if column.length.is_some_and(|length| length <= *most) => return Ok(None),
+            Mask::Truncate(_) if column.is_truncatable => self.clone(),
+            Mask::Fixed(_) | Mask::Hash { .. } if schema.kind == Kind::String => self.clone(),
+            _ if column.is_key => {
+                return Err(ConnectError::Config(format!(
+                    "table {table}: the key column {} is no text, so it cannot be hashed. Name other columns in \
+                     message.key.columns",
+                    column.name
+                )));
+            }
+            _ => Mask::Null,
         };
-        let name = column.name;
-        if !applies {
-            tracing::warn!(
-                "table {table}: column {name} is no text, and is not masked; column.exclude.list hides it"
-            );
-            return None;
+        let mut masked = match &mask {
+            Mask::Truncate(most) => schema.clone().with("truncateLength", most.to_string()),
+            _ => schema.clone().with("masked", "true"),
+        };
+        // The default is the value of many rows, and converters write it in place of null.
+        masked.optional |= masked.default.take().is_some() || mask == Mask::Null;
+        Ok(Some((Arc::new(masked), mask)))
+    }
+
+    /// The value for the topic, if that is the same for all rows.
+    pub(crate) fn constant(&self) -> Option<Value> {
+        match self {
+            Mask::Fixed(text) => Some(Value::String(text.clone())),
+            Mask::Null => Some(Value::Null),
+            Mask::Hash { .. } | Mask::Truncate(_) => None,
         }
-        if column.is_key {
-            tracing::warn!("table {table}: column {name} is masked in values, but not in keys");
-        }
-        Some(Arc::new(marked))
     }
 
     /// The value for the topic. A hash is cut to the `length` of its column.
     pub(crate) fn apply(&self, value: Value, length: Option<usize>) -> Value {
         match (self, value) {
-            (Mask::Fixed(text), _) => Value::String(text.clone()),
             (Mask::Truncate(most), Value::String(text)) => {
                 // Java counts UTF-16 units.
                 let mut units = 0;
@@ -156,7 +171,7 @@ impl Mask {
                 digits.truncate(length.unwrap_or(usize::MAX));
                 Value::String(digits.into())
             }
-            (_, value) => value,
+            _ => self.constant().unwrap_or(Value::Null),
         }
     }
 }
@@ -182,36 +197,6 @@ fn serialized(text: &str) -> Vec<u8> {
         Err(_) => (0x7c, (encoded.len() as u64).to_be_bytes().to_vec()),
     };
     [&[0xac, 0xed, 0, 5, tag], &length[..], &encoded[..]].concat()
-}
-
-/// The masks of a connector, with the patterns of their columns.
-#[derive(Debug)]
-pub(crate) struct Masks(Vec<(RegexList, Mask)>);
-
-impl Masks {
-    /// # Errors
-    /// [`ConnectError::Config`].
-    pub(crate) fn from_config(raw_config: &RawConfig) -> Result<Masks, ConnectError> {
-        let mut masks = Vec::new();
-        for (name, columns) in raw_config {
-            let Some(mask) = Mask::parse(name) else { continue };
-            let fault = |reason| ConnectError::Config(format!("{name}: {reason}"));
-            let patterns =
-                klamm_connect_runtime::pattern::whole_in_any_case(&items(columns).collect::<Vec<_>>());
-            masks.push((patterns.map_err(fault)?.into(), mask.map_err(fault)?));
-        }
-        Ok(Masks(masks))
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The mask of `schema.table.column`. The names are sorted, so one that hides wins over a truncation.
-    pub(crate) fn find(&self, column: &str) -> Option<&Mask> {
-        let is_meant = |(patterns, _): &&(RegexList, Mask)| patterns.is_match(column);
-        self.0.iter().find(is_meant).map(|(_, mask)| mask)
-    }
 }
 
 #[cfg(test)]

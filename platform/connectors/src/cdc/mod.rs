@@ -2,7 +2,8 @@
 //! `mysql` the binlog of MySQL and MariaDB.
 //!
 //! The other modules are shared, and know no database's protocol. `options`, `settings` and `filters` read the
-//! settings. `envelope`, `types`, `masks` and `inexact_key` build change events; `transactions` and `snapshot_marker` add
+//! settings. `hiding` chooses the columns to hide, and `hiding_check` refuses patterns that miss theirs.
+//! `envelope`, `types`, `masks` and `inexact_key` build change events; `transactions` and `snapshot_marker` add
 //! transaction and snapshot metadata. `snapshot` is the initial snapshot, and `keyless` helps its retries. `incremental`
 //! snapshots the tables that `signal` lists while changes stream. Both read through a `session`, and each has a trait for
 //! the database-specific part.
@@ -11,6 +12,8 @@
 mod backlog;
 mod envelope;
 mod filters;
+mod hiding;
+mod hiding_check;
 mod incremental;
 mod inexact_key;
 mod keyless;

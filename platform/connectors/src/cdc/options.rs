@@ -7,15 +7,16 @@ use std::time::Duration;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::SourceOffsets;
 use klamm_connect_runtime::http::escaped;
-use klamm_connect_runtime::pattern::{Regex, RegexList, whole_in_any_case};
+use klamm_connect_runtime::pattern::{NameList, Regex, whole_in_any_case};
 use klamm_connect_runtime::settings::{Settings, items};
 use klamm_protocol::CollectMap;
 use serde_json::{Value as Json, json};
 
 use super::envelope::EnvelopeOptions;
 use super::filters::{CaptureFilters, digest};
-use super::masks::{Mask, Masks};
-use super::types::{DecimalMode, TimePrecisionMode, TypeMapping};
+use super::hiding::{Hiding, HidingRules};
+use super::masks::Mask;
+use super::types::{DecimalMode, TimePrecisionMode, TypeMapping, UnknownTypeMode};
 use crate::jdbc::TableId;
 use crate::postgres::text_parser::Encoding;
 
@@ -29,9 +30,21 @@ pub(crate) struct ColumnInfo<'a> {
     pub key: usize,
     /// Whether that key is only a unique index, which the user has not declared as the row identity.
     pub key_is_unique_index: bool,
-    /// Whether that key includes a generated column, which change events lack.
+    /// Whether that key includes a column that change events lack.
     pub key_is_partial: bool,
-    pub is_generated: bool,
+    pub hiding: Option<&'a Hiding>,
+}
+
+/// The names that exist in a database, for the lists in the settings.
+#[derive(Default)]
+pub(crate) struct ExistingNames {
+    /// The schemas or databases.
+    pub containers: Vec<String>,
+    /// Each `SCHEMA.TABLE`, and those that are captured.
+    pub tables: Vec<String>,
+    pub captured: Vec<String>,
+    /// Each `SCHEMA.TABLE.COLUMN` of the captured tables. Only needed if [`CommonOptions::lists_columns`].
+    pub columns: Vec<String>,
 }
 
 /// How a column appears in records: in the key, excluded, or masked.
@@ -40,7 +53,7 @@ pub(crate) struct ColumnRole {
     pub key: usize,
     /// Whether that key is a unique index, which any number of rows may have NULL in.
     pub key_is_unique_index: bool,
-    /// Whether the column include and exclude lists omit it from values. It still appears in the key.
+    /// Whether the column include and exclude lists omit it from values.
     pub is_excluded: bool,
     pub mask: Option<Mask>,
 }
@@ -50,11 +63,11 @@ pub(crate) struct ColumnRole {
 pub(crate) struct CommonOptions {
     pub naming: Arc<EnvelopeOptions>,
     pub filters: CaptureFilters,
-    /// `message.key.columns`: each `schema.table.column` as text and as a pattern.
-    keys: (Vec<String>, RegexList),
-    masks: Masks,
+    /// `message.key.columns`, with an entry for each `schema.table.column`.
+    keys: NameList,
+    pub hiding: HidingRules,
     /// The tables that the snapshot reads; empty for all.
-    copied: RegexList,
+    copied: NameList,
     /// `snapshot.select.statement.overrides`, by `schema.table`.
     pub selects: BTreeMap<String, String>,
     /// The topic for transaction metadata (BEGIN and END records).
@@ -83,7 +96,10 @@ pub(crate) struct CommonOptions {
 
 impl CommonOptions {
     /// Parses the shared settings. `container` is the database's term for what holds tables: schema or database.
-    pub(crate) fn from_settings(settings: &Settings, container: &str) -> Result<CommonOptions, ConnectError> {
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        container: &'static str,
+    ) -> Result<CommonOptions, ConnectError> {
         let naming = naming(settings);
         let heartbeat = settings.millis("heartbeat.interval.ms");
         let heartbeat_prefix = settings
@@ -96,12 +112,11 @@ impl CommonOptions {
             partition: json!({"server": naming.prefix}),
             filters: CaptureFilters::from_settings(settings, container)?,
             keys: keys(settings)?,
-            masks: Masks::from_config(settings.given())?,
-            copied: patterns(
+            hiding: HidingRules::from_settings(settings)?,
+            copied: NameList::new(
                 "snapshot.include.collection.list",
                 &settings.list("snapshot.include.collection.list"),
-            )?
-            .into(),
+            )?,
             selects: selects(settings)?,
             transactions: settings
                 .flag("provide.transaction.metadata")
@@ -158,69 +173,119 @@ impl CommonOptions {
 
     /// The index of `schema.table.column` in `message.key.columns`.
     pub(crate) fn key_position(&self, column: &str) -> Option<usize> {
-        let (texts, patterns) = &self.keys;
-        let by_text = texts.iter().position(|text| text == column);
-        by_text.into_iter().chain(patterns.matching(column).next()).min()
+        self.keys.position(column)
     }
 
-    /// Whether a column is masked, or left out of values.
-    pub(crate) fn hides(&self, table: &TableId, column: &str) -> bool {
-        !self.filters.column(&table.schema, &table.name, column)
-            || self.masks.find(&format!("{}.{column}", table.plain())).is_some()
+    /// Whether [`CommonOptions::unmatched_names`] needs the names of columns.
+    pub(crate) fn lists_columns(&self) -> bool {
+        !self.keys.is_empty() || !self.hiding.included.is_empty()
     }
 
-    /// Whether settings name columns to hide, which a migration could give other names.
-    pub(crate) fn hides_by_name(&self) -> bool {
-        self.filters.excludes_columns() || !self.masks.is_empty()
+    /// A warning for each list with an entry that matches nothing. `advice` says why a table may be missing.
+    pub(crate) fn unmatched_names(&self, names: &ExistingNames, advice: &str) -> Vec<String> {
+        let CaptureFilters {
+            containers,
+            tables,
+            container_term,
+            ..
+        } = &self.filters;
+        let of_tables = [
+            containers.included.report(&names.containers, container_term),
+            containers.excluded.report(&names.containers, container_term),
+            tables
+                .included
+                .report(&names.captured, "table that can be captured"),
+            tables.excluded.report(&names.tables, "table"),
+            self.copied.report(&names.captured, "captured table"),
+        ];
+        let of_tables = of_tables.into_iter().flatten();
+        let of_columns = [&self.hiding.included, &self.keys].into_iter();
+        let of_columns =
+            of_columns.filter_map(|list| list.report(&names.columns, "column of a captured table"));
+        of_tables
+            .map(|warning| format!("{warning}. {advice}"))
+            .chain(of_columns)
+            .collect()
     }
 
     /// The role of each column, under the settings for keys and columns.
-    pub(crate) fn roles(&self, schema: &str, name: &str, columns: &[ColumnInfo<'_>]) -> Vec<ColumnRole> {
-        let whole = |column: &ColumnInfo<'_>| format!("{schema}.{name}.{}", column.name);
-        let places: Vec<_> = columns
-            .iter()
-            .map(|column| self.key_position(&whole(column)))
-            .collect();
-        let role = |column: &ColumnInfo<'_>| ColumnRole {
-            key: column.key,
-            key_is_unique_index: column.key_is_unique_index,
-            is_excluded: !self.filters.column(schema, name, column.name),
-            mask: self.masks.find(&whole(column)).cloned(),
-        };
-        let mut roles: Vec<ColumnRole> = columns.iter().map(role).collect();
-        let with_hidden = |is_hidden: bool| {
-            let both = columns.iter().zip(&roles);
-            both.filter(move |(_, role)| is_hidden == (role.is_excluded || role.mask.is_some()))
-                .map(|(column, _)| column)
-        };
-        if with_hidden(true).any(|column| !column.is_generated) {
-            for column in with_hidden(false).filter(|column| column.is_generated) {
-                tracing::warn!(
-                    "table {schema}.{name}: the generated column {} may show what is hidden in another; \
-                     column.exclude.list hides it",
-                    column.name
-                );
-            }
-        }
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] if the key would show a hidden column, or lacks one that the user has named.
+    pub(crate) fn roles(
+        &self,
+        table: &TableId,
+        columns: &[ColumnInfo<'_>],
+    ) -> Result<Vec<ColumnRole>, ConnectError> {
+        let table = table.plain();
+        let names = Vec::from_iter(columns.iter().map(|column| format!("{table}.{}", column.name)));
+        let places = Vec::from_iter(names.iter().map(|name| self.key_position(name)));
         let is_named = places.iter().any(Option::is_some);
-        let key_problem = if with_hidden(true).any(|column| column.key > 0 && column.key_is_unique_index) {
+        let is_own = |entry: &&str| {
+            entry
+                .rsplit_once('.')
+                .is_some_and(|(of, _)| of.eq_ignore_ascii_case(&table))
+        };
+        if is_named && let Some(entry) = self.keys.unmatched(&names).into_iter().find(is_own) {
+            return Err(ConnectError::Config(format!(
+                "message.key.columns: {entry} matches no column. With the other columns alone, different rows would have one key"
+            )));
+        }
+        let is_excluded = |column: &ColumnInfo<'_>| column.hiding == Some(&Hiding::Excluded);
+        let is_hidden_index =
+            |column: &ColumnInfo<'_>| column.hiding.is_some() && column.key > 0 && column.key_is_unique_index;
+        let key_problem = if columns.iter().any(is_hidden_index) {
             Some("its unique index has a hidden column")
+        } else if !columns.is_empty() && columns.iter().all(is_excluded) {
+            Some("all its columns are left out")
         } else {
             // With the other columns alone, different rows would have one key.
-            let is_partial = self.streams_changes && columns.iter().any(|column| column.key_is_partial);
-            is_partial.then_some("its key has a generated column, which changes come without")
+            let is_partial = columns.iter().any(|column| column.key_is_partial);
+            is_partial.then_some("its key has a column that is not published")
         };
         if let Some(key_problem) = key_problem.filter(|_| !is_named) {
             tracing::warn!(
-                "table {schema}.{name}: {key_problem}, so its records have no key; message.key.columns sets one"
+                "table {table}: {key_problem}, so its records have no key; message.key.columns sets one"
             );
         }
-        if is_named || key_problem.is_some() {
-            for (role, place) in roles.iter_mut().zip(places) {
-                (role.key, role.key_is_unique_index) = (place.map_or(0, |place| place + 1), false);
+        let has_own_key = !is_named && key_problem.is_none();
+        let role = |(column, place): (&ColumnInfo<'_>, Option<usize>)| {
+            let key = if has_own_key {
+                column.key
+            } else {
+                place.map_or(0, |place| place + 1)
+            };
+            let may_be_key = match column.hiding {
+                None => true,
+                Some(Hiding::Excluded | Hiding::Masked(Mask::Hash { .. })) => is_named,
+                Some(Hiding::Masked(_)) => false,
+            };
+            if key > 0 && !may_be_key {
+                return Err(ConnectError::Config(format!(
+                    "table {table}: the column {} is hidden, but the key of its records would show it. Name other columns \
+                     in message.key.columns. If you name this one there, a hash applies to the key too, and an exclusion \
+                     only to values",
+                    column.name
+                )));
             }
-        }
-        roles
+            Ok(ColumnRole {
+                key,
+                key_is_unique_index: has_own_key && column.key_is_unique_index,
+                is_excluded: is_excluded(column),
+                mask: match column.hiding {
+                    Some(Hiding::Masked(mask)) => Some(mask.clone()),
+                    _ => None,
+                },
+            })
+        };
+        columns.iter().zip(places).map(role).collect()
+    }
+
+    /// Whether the connector may read all rows of a table again by itself.
+    pub(crate) fn allows_snapshot(&self, table: &TableId) -> bool {
+        self.has_snapshot
+            && self.snapshots_all_rows(table)
+            && !self.filters.has_signals(&table.schema, &table.name)
     }
 
     /// Whether the snapshot reads a table.
@@ -278,7 +343,11 @@ fn naming(settings: &Settings) -> EnvelopeOptions {
         },
         hstore_is_map: mode("hstore.handling.mode") == "map",
         interval_is_text: mode("interval.handling.mode") == "string",
-        includes_unknown: mode("include.unknown.datatypes") == "true",
+        unknown: match mode("include.unknown.datatypes").as_str() {
+            "true" => UnknownTypeMode::Bytes,
+            "false" => UnknownTypeMode::Omit,
+            _ => UnknownTypeMode::Text,
+        },
     };
     EnvelopeOptions {
         prefix: settings.text("topic.prefix").to_owned(),
@@ -298,7 +367,7 @@ fn naming(settings: &Settings) -> EnvelopeOptions {
     }
 }
 
-fn keys(settings: &Settings) -> Result<(Vec<String>, RegexList), ConnectError> {
+fn keys(settings: &Settings) -> Result<NameList, ConnectError> {
     const NAME: &str = "message.key.columns";
     let mut texts = Vec::new();
     for entry in settings
@@ -311,8 +380,7 @@ fn keys(settings: &Settings) -> Result<(Vec<String>, RegexList), ConnectError> {
             .ok_or_else(|| invalid_setting(NAME, "schema.table:column"))?;
         texts.extend(items(columns).map(|column| format!("{}.{column}", table.trim())));
     }
-    let patterns = patterns(NAME, &texts)?;
-    Ok((texts, patterns.into()))
+    NameList::new(NAME, &texts)
 }
 
 fn selects(settings: &Settings) -> Result<BTreeMap<String, String>, ConnectError> {

@@ -3,6 +3,7 @@
 use klamm_connect_runtime::names::{ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Type, items};
 
+use super::hiding_check::{WHOLE_NAME, is_incomplete};
 use super::masks::Mask;
 
 pub(crate) const SIGNAL_ENABLED_CHANNELS: Setting = Setting::new(
@@ -169,13 +170,18 @@ pub(crate) const DRIVER: NameRule = NameRule::refused(
     "the connection takes no further parameters of the JDBC driver",
 );
 
-/// Reports settings that look like column masks, but are not valid ones.
+/// Reports invalid masks, and masks and exclusions that can match no column.
 pub(crate) fn review_masks(raw_config: &RawConfig) -> Vec<ConfigFinding> {
     let mut findings = Vec::new();
-    for name in raw_config.keys() {
-        if let Some(Err(reason)) = Mask::parse(name) {
-            findings.push(ConfigFinding::new(name, SupportLevel::Unsafe, reason));
-        }
+    for (name, patterns) in raw_config {
+        let reason = match Mask::parse(name) {
+            Some(Err(reason)) => Some(reason),
+            None if name != "column.exclude.list" => None,
+            _ => items(patterns)
+                .find(|pattern| is_incomplete(pattern))
+                .map(|pattern| format!("{pattern:.200} hides nothing. {WHOLE_NAME}")),
+        };
+        findings.extend(reason.map(|reason| ConfigFinding::new(name, SupportLevel::Unsafe, reason)));
     }
     findings
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::pattern::Regex;
+use klamm_connect_runtime::pattern::NameList;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
@@ -20,11 +20,13 @@ const PATTERNS_MAX: usize = 1000;
 pub(crate) enum Signal {
     /// Snapshot the tables that match. For each, read only the rows that its filter selects.
     Execute {
-        tables: Vec<Regex>,
-        filters: Vec<(Regex, String)>,
+        tables: NameList,
+        /// The tables of the filters, and the filters in the same order.
+        filtered: NameList,
+        filters: Vec<String>,
     },
     /// Cancel the snapshots of the tables that match; without patterns, of all tables.
-    Stop(Vec<Regex>),
+    Stop(NameList),
     Pause,
     Resume,
     /// Accept a gap in the changes, and snapshot the affected tables again.
@@ -37,13 +39,24 @@ impl Signal {
         Signal::parse(signal["type"].as_str().unwrap_or_default(), &signal["data"])
     }
 
+    /// A sentence about its patterns that match none of the `captured` tables.
+    fn unmatched(&self, captured: &[TableId]) -> Option<String> {
+        let names = Vec::from_iter(captured.iter().map(TableId::plain));
+        let report = |list: &NameList| list.report(&names, "captured table");
+        match self {
+            Signal::Execute { tables, filtered, .. } => report(tables).or_else(|| report(filtered)),
+            Signal::Stop(tables) => report(tables),
+            Signal::Pause | Signal::Resume | Signal::Repair => None,
+        }
+    }
+
     fn parse(kind: &str, data: &Json) -> Result<Signal, String> {
         let list = |name: &str| match &data[name] {
             Json::Null => Ok(&[][..]),
             Json::Array(list) if list.len() <= PATTERNS_MAX => Ok(&list[..]),
             _ => Err(format!("{name} has to be a list of at most {PATTERNS_MAX}")),
         };
-        let tables = patterns(list("data-collections")?.iter())?;
+        let tables = patterns("data-collections", list("data-collections")?.iter())?;
         if data["type"]
             .as_str()
             .is_some_and(|kind| !kind.eq_ignore_ascii_case("incremental"))
@@ -60,10 +73,12 @@ impl Signal {
             "execute-snapshot" if tables.is_empty() => Err("data-collections names no table".to_owned()),
             "execute-snapshot" => {
                 let conditions = list("additional-conditions")?;
-                let meant = patterns(conditions.iter().map(|condition| &condition["data-collection"]))?;
-                let filters: Result<Vec<_>, _> = conditions.iter().map(filter).collect();
-                let filters = meant.into_iter().zip(filters?).collect();
-                Ok(Signal::Execute { tables, filters })
+                let filtered = conditions.iter().map(|condition| &condition["data-collection"]);
+                Ok(Signal::Execute {
+                    tables,
+                    filtered: patterns("additional-conditions", filtered)?,
+                    filters: conditions.iter().map(filter).collect::<Result<_, _>>()?,
+                })
             }
             "stop-snapshot" => Ok(Signal::Stop(tables)),
             "pause-snapshot" => Ok(Signal::Pause),
@@ -83,6 +98,25 @@ pub(crate) async fn parse_signal(signal: Json) -> Result<Signal, String> {
     parsed.map_err(|error| error.to_string())?
 }
 
+/// Rejects a signal with a pattern that matches no captured table. `captured` is only awaited for a signal with patterns.
+pub(crate) async fn check_names(
+    signal: Json,
+    captured: impl Future<Output = Result<Vec<TableId>, ConnectError>>,
+) -> Result<(), ConnectError> {
+    let signal = parse_signal(signal).await.map_err(ConnectError::Config)?;
+    if signal.unmatched(&[]).is_none() {
+        return Ok(());
+    }
+    // The task reports what is wrong with the settings or the server.
+    let Ok(captured) = captured.await else {
+        return Ok(());
+    };
+    signal
+        .unmatched(&captured)
+        .map(ConnectError::Config)
+        .map_or(Ok(()), Err)
+}
+
 /// The signal in a new row of `signal.data.collection`: id, type, data. An invalid one is logged.
 pub(crate) fn signal_from_row([id, kind, data]: [&str; 3]) -> Option<Json> {
     // Debezium writes such rows as watermarks for its chunks, and may use the same table during a migration to Klamm.
@@ -95,11 +129,10 @@ pub(crate) fn signal_from_row([id, kind, data]: [&str; 3]) -> Option<Json> {
     Some(serde_json::json!({"id": id, "type": kind, "data": data.ok()?}))
 }
 
-fn patterns<'a>(texts: impl Iterator<Item = &'a Json>) -> Result<Vec<Regex>, String> {
+fn patterns<'a>(member: &str, texts: impl Iterator<Item = &'a Json>) -> Result<NameList, String> {
     let texts: Option<Vec<_>> = texts.map(|text| Some(text.as_str()?.replace('"', ""))).collect();
-    klamm_connect_runtime::pattern::whole_in_any_case(
-        &texts.ok_or("a data collection is a pattern for SCHEMA.TABLE")?,
-    )
+    let texts = texts.ok_or("a data collection is a pattern for SCHEMA.TABLE")?;
+    NameList::new(member, &texts).map_err(|error| error.to_string())
 }
 
 fn filter(condition: &Json) -> Result<String, String> {
@@ -235,26 +268,29 @@ impl IncrementalProgress {
     /// # Errors
     /// Why the signal has no effect.
     pub(crate) fn apply(&mut self, signal: &Signal, captured: &[TableId]) -> Result<(), String> {
-        let matches = |patterns: &[Regex], table: &TableId| {
-            patterns.iter().any(|pattern| pattern.is_match(&table.plain()))
-        };
+        let matches = |list: &NameList, table: &TableId| list.is_match(&table.plain());
         match signal {
-            Signal::Execute { tables, filters } => {
+            Signal::Execute {
+                tables,
+                filtered,
+                filters,
+            } => {
                 let mut meant = captured.iter().filter(|table| matches(tables, table)).peekable();
                 meant
                     .peek()
                     .ok_or("it names no table that the connector captures")?;
                 let mut next = self.clone();
                 for table in meant {
-                    let filter = filters
-                        .iter()
-                        .find(|(pattern, _)| pattern.is_match(&table.plain()));
-                    next.add(table, filter.map(|(_, filter)| filter.clone()));
+                    let filter = filtered.position(&table.plain()).map(|at| filters[at].clone());
+                    next.add(table, filter);
                     if next.bytes() > PROGRESS_BYTES_MAX {
                         return Err("too many tables would wait for their snapshot".to_owned());
                     }
                 }
                 *self = next;
+                if let Some(unmatched) = signal.unmatched(captured) {
+                    tracing::error!("a part of a signal has no effect: {unmatched}");
+                }
             }
             Signal::Stop(tables) => self.tables.retain(|copying| {
                 copying.has_skipped || (!tables.is_empty() && !matches(tables, &copying.table()))
@@ -379,7 +415,9 @@ mod tests {
         assert_eq!(apply("stop-snapshot", Json::Null), Ok((String::new(), false)));
         progress.require_snapshot(&captured[0], false);
         progress.tables[0].has_skipped = true;
-        progress.apply(&Signal::Stop(Vec::new()), &captured).unwrap();
+        progress
+            .apply(&Signal::parse("stop-snapshot", &Json::Null).unwrap(), &captured)
+            .unwrap();
         assert_eq!(progress.tables.len(), 1);
     }
 }

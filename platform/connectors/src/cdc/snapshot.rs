@@ -75,6 +75,11 @@ pub(crate) trait SnapshotReader: Sync {
         records: &mut Vec<Record>,
     ) -> impl Future<Output = Result<OpenedTable<Self::Table>, ConnectError>> + Send;
 
+    /// A user's query for a table, without the rows that may not be published.
+    fn restricted(_: &Self::Table, query: &str) -> String {
+        query.to_owned()
+    }
+
     /// Called after a table has been read.
     fn close(&self, session: &mut Self::Session) -> impl Future<Output = Result<(), ConnectError>> + Send;
 
@@ -239,7 +244,8 @@ impl<T: SnapshotReader> Snapshot<T> {
                 let opened = self.tables.open(options, session, &name, waiting, records);
                 match opened.await? {
                     OpenedTable::Readable(table, query, columns) => {
-                        let returned = session.query(own.unwrap_or(&query)).await?;
+                        let query = own.map_or(query, |own| T::restricted(&table, own));
+                        let returned = session.query(&query).await?;
                         let column_indexes = own.map(|_| column_indexes(&name, &columns, &returned));
                         let column_indexes = column_indexes.transpose()?;
                         self.newly_written = None;

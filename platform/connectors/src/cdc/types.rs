@@ -31,6 +31,18 @@ pub(crate) enum TimePrecisionMode {
     Connect,
 }
 
+/// What a column of an unknown type becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub(crate) enum UnknownTypeMode {
+    /// The text that the database prints.
+    #[default]
+    Text,
+    /// The bytes of that text.
+    Bytes,
+    /// Records lack it.
+    Omit,
+}
+
 /// How a database's values are mapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct TypeMapping {
@@ -45,7 +57,7 @@ pub(crate) struct TypeMapping {
     /// `interval.handling.mode=string`.
     pub interval_is_text: bool,
     /// `include.unknown.datatypes`.
-    pub includes_unknown: bool,
+    pub unknown: UnknownTypeMode,
 }
 
 /// One of Debezium's semantic types: text or a number with a name.

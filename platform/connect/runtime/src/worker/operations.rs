@@ -591,6 +591,15 @@ impl Worker {
         let (check, copy) = (plugin.check_signal, signal.clone());
         let checked = tokio::task::spawn_blocking(move || check(&copy)).await;
         checked.map_err(|error| RestError::new(500, error.to_string()))??;
+        let resolved = self.shared.resolved(&self.stored(name)?);
+        if let Ok(settings) = resolved.and_then(|resolved| plugin.admit(&resolved)) {
+            let check = (plugin.check_signal_names)(settings, signal.clone());
+            if let Ok(Err(ConnectError::Config(problem))) =
+                tokio::time::timeout(SERVER_CHECK_TIMEOUT, check).await
+            {
+                return Err(RestError::new(400, problem));
+            }
+        }
         if self.shared.positions(name).await?.signals().count() >= SIGNALS_MAX {
             return Err(RestError::new(
                 409,

@@ -19,7 +19,7 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::options::CommonOptions;
-use super::session::{QueryError, Session, TextRow, rows, size};
+use super::session::{QueryError, Session, TextRow, rows};
 use super::signal::{IncrementalProgress, TableSnapshot};
 use crate::jdbc::TableId;
 
@@ -40,9 +40,6 @@ const UNKNOWN_ERROR_RETRIES: u32 = 6;
 
 /// How often locked rows may halve a chunk.
 const COLLISIONS_MAX: u32 = 20;
-
-/// The most rows of a new table without a key. Nothing divides them into chunks, so they are in memory together.
-const KEYLESS_ROWS_MAX: usize = 10_000;
 
 /// The position in the change stream at which a chunk is emitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,6 +62,8 @@ pub(crate) struct KeyColumn {
 /// How the chunks of a table are queried.
 pub(crate) struct ChunkQuery {
     pub from: String,
+    /// The condition for the rows that may be published, if not all may.
+    pub row_filter: Option<String>,
     /// The list of the columns that [`ChunkView::record`] takes.
     pub columns: String,
     /// The key columns. Empty if no key identifies all rows.
@@ -279,26 +278,18 @@ impl IncrementalSnapshot {
                 (first.replaces, copying.replaces) = (false, false);
             }
         }
-        let filter = format!("({}\n)", copying.filter.as_deref().unwrap_or("TRUE"));
+        let filter = format!(
+            "{} AND ({}\n)",
+            chunk_query.published_rows(),
+            copying.filter.as_deref().unwrap_or("TRUE")
+        );
         let width = chunk_query.key.len();
         if width == 0 {
-            // Its rows could not be told from earlier events, unless the stream has skipped those.
-            let is_exact = copying.precedes_all_events() && chunk_query.placement == ChunkPlacement::Exact;
-            let rows_max = if is_exact { KEYLESS_ROWS_MAX } else { 0 };
-            let ChunkQuery { from, columns, .. } = &chunk_query;
-            let columns = if is_exact { columns.as_str() } else { "1" };
-            let all = format!(
-                "SELECT {columns} FROM {from} WHERE {filter} LIMIT {}",
-                rows_max + 1
-            );
-            let found = rows(session, &all, chunk_bytes()).await?;
-            if found.len() > rows_max || found.iter().map(size).sum::<usize>() >= chunk_bytes() {
-                let problem = "the table has no primary key".to_owned();
+            // Only an empty table can be read without a key.
+            let first = format!("SELECT 1 FROM {} WHERE {filter} LIMIT 1", chunk_query.from);
+            if !rows(session, &first, 1).await?.is_empty() {
+                let problem = "the table has no primary key, or that has a hidden column".to_owned();
                 return Err(QueryError::Other(ConnectError::Refused(problem)));
-            }
-            for row in &found {
-                let (record, _) = view.record(row).map_err(QueryError::Other)?;
-                window.records.push(Some(record));
             }
             return Ok(window);
         }
@@ -342,11 +333,16 @@ impl ChunkQuery {
         copying
     }
 
+    fn published_rows(&self) -> String {
+        format!("({})", self.row_filter.as_deref().unwrap_or("TRUE"))
+    }
+
     /// The query for the highest key.
     fn max_key_query(&self) -> String {
         let (bounds, order) = self.key_lists(" DESC,");
         let ChunkQuery { from, locks, .. } = self;
-        format!("SELECT {bounds} FROM {from} ORDER BY {order} DESC LIMIT 1{locks}")
+        let published = self.published_rows();
+        format!("SELECT {bounds} FROM {from} WHERE {published} ORDER BY {order} DESC LIMIT 1{locks}")
     }
 
     /// The query for a chunk. Each row begins with its key.

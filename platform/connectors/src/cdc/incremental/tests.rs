@@ -66,6 +66,7 @@ impl ChunkView for Table {
     fn chunk_query(&self) -> ChunkQuery {
         ChunkQuery {
             from: "t".into(),
+            row_filter: None,
             columns: "id".into(),
             key: vec![KeyColumn {
                 name: "id".into(),

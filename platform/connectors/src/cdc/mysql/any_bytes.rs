@@ -100,7 +100,7 @@ pub(crate) fn ddl(input: &[u8]) -> usize {
         .tables()
         .filter_map(|(name, definition)| Some((name, definition?)));
     known
-        .filter(|(name, definition)| CapturedTable::new(&OPTIONS, name, definition).is_ok())
+        .filter(|(name, definition)| CapturedTable::new(&OPTIONS, &catalog.hidden, name, definition).is_ok())
         .count()
 }
 

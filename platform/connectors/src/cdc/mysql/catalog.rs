@@ -10,6 +10,7 @@ use klamm_connect_runtime::connector::SourceOffsets;
 use serde_json::{Value as Json, json};
 
 use super::definition::{Alteration, Column, TableDefinition, Type};
+use super::hidden::HiddenColumns;
 use super::options::{MySqlOptions, originals};
 use super::statement::{Statement, TableContent, database};
 use crate::cdc::filters::digest;
@@ -67,6 +68,7 @@ pub(crate) struct StatementContext<'a> {
 
 #[derive(Default)]
 pub(crate) struct Catalog {
+    pub hidden: HiddenColumns,
     entries: BTreeMap<TableId, CatalogEntry>,
     /// The tables that have changed since the last call of [`Catalog::take_changes`].
     changed: BTreeSet<TableId>,
@@ -92,7 +94,10 @@ fn digest_of(name: &TableId, offset: &Json) -> u32 {
 
 impl Catalog {
     pub(crate) fn load(prefix: &str, positions: &SourceOffsets) -> Catalog {
-        let mut catalog = Catalog::default();
+        let mut catalog = Catalog {
+            hidden: HiddenColumns::load(prefix, positions),
+            ..Catalog::default()
+        };
         for (partition, offset) in positions
             .iter()
             .filter(|(partition, _)| partition["server"] == prefix)
@@ -118,6 +123,32 @@ impl Catalog {
         }
         catalog.changed.clear();
         catalog
+    }
+
+    /// Applies the present settings to the columns of all tables.
+    pub(crate) fn note_hidden(&mut self, options: &MySqlOptions) {
+        for (name, entry) in &self.entries {
+            if let Some(definition) = &entry.definition {
+                self.hidden.note(options, name, definition);
+            }
+        }
+    }
+
+    /// Adds the offset of the hidden columns, if they have changed.
+    pub(crate) fn store_hidden(&mut self, options: &MySqlOptions, positions: &mut SourceOffsets) {
+        self.hidden
+            .store(options, &|name| self.entries.contains_key(name), positions);
+    }
+
+    /// All tables and databases, captured or not.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &TableId> {
+        self.entries.keys()
+    }
+
+    /// The captured tables whose columns are known.
+    pub(crate) fn defined_tables(&self) -> impl Iterator<Item = (&TableId, &TableDefinition)> {
+        self.tables()
+            .filter_map(|(name, definition)| Some((name, definition?)))
     }
 
     /// A digest of all that is stored.
@@ -170,12 +201,6 @@ impl Catalog {
         tables.filter(|(_, definition)| definition.is_none_or(|definition| !definition.sequence))
     }
 
-    /// The databases that are captured, or have a captured table. A name may come several times.
-    pub(crate) fn databases(&self) -> impl Iterator<Item = &str> {
-        let captured = self.entries.iter().filter(|(_, entry)| entry.is_captured);
-        captured.map(|(name, _)| &*name.schema)
-    }
-
     /// The captured tables that a statement will drop, replace or rename.
     pub(crate) fn ended_by(&self, statement: &Statement) -> Vec<TableId> {
         let mut tables = match statement {
@@ -211,6 +236,9 @@ impl Catalog {
         name: &TableId,
         definition: Option<Arc<TableDefinition>>,
     ) {
+        if let Some(definition) = &definition {
+            self.hidden.note(options, name, definition);
+        }
         let is_captured = options.captures(name);
         let is_kept = is_captured || definition.is_some();
         self.last_order += 1;
@@ -337,6 +365,18 @@ impl Catalog {
                     }
                     TableContent::Unknown => None,
                 };
+                if !if_absent || !self.entries.contains_key(table) {
+                    let template = match content {
+                        TableContent::Like(template) => Some(template),
+                        TableContent::Parts(_) | TableContent::Unknown => None,
+                    };
+                    // The template's columns are hidden by name, also if the catalog lacks it.
+                    if let Some((template, definition)) = template.zip(definition.as_ref()) {
+                        self.hidden.note(options, template, definition);
+                    }
+                    self.hidden
+                        .succeed(options, table, template, definition.as_deref());
+                }
                 self.create(options, table, *if_absent, definition, &mut effects);
                 effects.extend(is_filled.then(|| TableEffect::Filled {
                     table: table.clone(),
@@ -356,6 +396,9 @@ impl Catalog {
                 let after = before.and_then(|(_, parts)| self.altered(table, parts));
                 let is_rekeyed = before.is_some_and(|(before, parts)| rewrites_key(before, parts));
                 effects.extend(is_rekeyed.then(|| TableEffect::Rekeyed(table.clone())));
+                if let Some(alterations) = alterations.as_ref().filter(|_| !context.is_uncertain) {
+                    self.hidden.alter(table, alterations);
+                }
                 self.set(options, table, after.map(Arc::new));
                 match renamed.as_ref().filter(|to| *to != table) {
                     Some(to) => self.rename(options, table, to, &mut effects),
@@ -420,6 +463,8 @@ impl Catalog {
         effects: &mut Vec<TableEffect>,
     ) {
         let definition = self.replace(from, None);
+        self.hidden
+            .succeed(options, to, Some(from), definition.as_deref());
         self.set(options, to, definition);
         effects.push(match options.captures(to) {
             true => TableEffect::Defined(to.clone(), "ALTER"),

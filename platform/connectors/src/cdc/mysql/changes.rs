@@ -7,7 +7,7 @@ mod unknown_tables;
 mod unlogged_values;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
@@ -125,6 +125,8 @@ impl From<String> for EventError {
 /// A table, with the layout of its rows in the binlog.
 struct RowLayout {
     table: CapturedTable,
+    /// See [`TableDefinition::version_end`].
+    version_end: Option<usize>,
     plain: String,
     definition: Arc<TableDefinition>,
     map: TableMap,
@@ -142,8 +144,12 @@ pub(crate) struct ChangeProcessor {
     pub incremental: IncrementalSnapshot,
     /// New rows of the table for signals.
     pub signals: Vec<Json>,
-    /// The notices of stale rows for the task's first poll.
+    /// The notices of stale rows for the task's first poll, or for the end of the current group.
     pub notices: Vec<Record>,
+    /// All tables and databases that the user could see when the task started.
+    pub visible_tables: Vec<TableId>,
+    /// The digest of the catalog that the patterns for hidden columns were last checked against.
+    reviewed: Option<u32>,
     /// The captured databases in which the user may not see every table.
     pub partly_visible: Vec<String>,
     /// A cache by the name in a table map: the rest of that map's bytes, and its layout; `None` for a table that is not
@@ -192,12 +198,8 @@ impl ChangeProcessor {
 
     /// The position after the records so far, and the definitions that have changed.
     pub(crate) fn positions(&mut self, options: &MySqlOptions) -> SourceOffsets {
-        // The records stay in the topic, so these warnings have to outlast a restart.
-        let warnings = [
-            &options.common.naming.inexact_key_warning,
-            &*options.overflow_warning,
-        ];
-        for warning in warnings.into_iter().filter_map(OnceLock::get) {
+        // The records stay in the topic, so this warning has to outlast a restart.
+        if let Some(warning) = options.common.naming.inexact_key_warning.get() {
             self.warn(warning.clone());
         }
         if let Some(id) = &self.id {
@@ -215,6 +217,7 @@ impl ChangeProcessor {
         }
         let mut positions = SourceOffsets::default();
         self.catalog.take_changes(&options.prefix, &mut positions);
+        self.catalog.store_hidden(options, &mut positions);
         positions.set(
             options.common.partition.clone(),
             self.position.to_json(self.catalog.digest()),
@@ -245,6 +248,7 @@ impl ChangeProcessor {
 
     /// Advances the position past a group.
     pub(crate) fn end(&mut self, group: &EventGroup, records: &mut Vec<Record>) {
+        records.append(&mut self.notices);
         if !self.position.notes.begun.is_empty() {
             self.position.notes.begun.remove(&group.id());
         }
@@ -417,8 +421,15 @@ impl ChangeProcessor {
                 }
                 return Ok(None);
             }
+            if self.reviewed != Some(self.catalog.digest()) {
+                self.catalog
+                    .hidden
+                    .review(options, self.catalog.defined_tables(), None)?;
+                self.reviewed = Some(self.catalog.digest());
+            }
             layout = Some(Arc::new(RowLayout {
-                table: CapturedTable::new(options, &name, &definition)?,
+                table: CapturedTable::new(options, &self.catalog.hidden, &name, &definition)?,
+                version_end: definition.version_end(),
                 plain: name.plain(),
                 definition,
                 map,
@@ -457,18 +468,6 @@ impl ChangeProcessor {
         };
         let Some(mut found) = found else {
             let shown = lookup.and_then(|lookup| lookup.definition.as_ref());
-            if known
-                .as_deref()
-                .or(shown)
-                .is_some_and(|definition| definition.versioned)
-            {
-                let problem = format!(
-                    "the table {} has system versioning, which is not supported. Leave it out with table.exclude.list, or \
-                     run ALTER TABLE ... DROP SYSTEM VERSIONING",
-                    name.plain()
-                );
-                return Err(EventError::Gap(vec![name.clone()], problem));
-            }
             // No later statement is known that would end the skipping of such a table's changes.
             if map.has_names() {
                 let problem = format!(
@@ -553,7 +552,11 @@ impl ChangeProcessor {
                 self.origin.row - first_row,
             );
             let is_committed = count <= passed || self.skips.is_some_and(|skips| binlog < skips);
-            if !is_committed || self.transactions.is_some() {
+            let operation = match layout.version_end {
+                None => Some(rows.operation),
+                Some(at) => operation_on_current_row(rows.operation, &images, at),
+            };
+            if let Some(operation) = operation.filter(|_| !is_committed || self.transactions.is_some()) {
                 let cell = |image: usize, at: usize| {
                     Cell::of_log(
                         images[image][at],
@@ -564,13 +567,10 @@ impl ChangeProcessor {
                     )
                 };
                 let from = records.len();
-                self.row(options, table, rows.operation, &cell, records)?;
+                self.row(options, table, operation, &cell, records)?;
                 self.count(records, from);
                 records.truncate(if is_committed { from } else { records.len() });
-                if has_signals
-                    && !is_committed
-                    && rows.operation == Operation::Insert
-                    && table.columns.len() >= 3
+                if has_signals && !is_committed && operation == Operation::Insert && table.columns.len() >= 3
                 {
                     let [id, kind, data] = [0, 1, 2].map(|at| match cell(0, at) {
                         Ok(Cell::Plain(Value::String(text))) if !text.is_empty() => text,
@@ -635,6 +635,24 @@ impl ChangeProcessor {
             );
         }
     }
+}
+
+/// What a change does to the rows that queries see in a table with system versioning. The log also has the rows of its
+/// history, and a deletion is an update that ends a version. `at` is the column with that end.
+fn operation_on_current_row(
+    logged: Operation,
+    images: &[Vec<RawValue<'_>>; 2],
+    at: usize,
+) -> Option<Operation> {
+    // A current row ends with the last microsecond of TIMESTAMP: in 2038, or from MariaDB 11.5 on in 2106.
+    let is_current = |image: &[RawValue<'_>]| {
+        matches!(
+            image.get(at),
+            Some(RawValue::Whole([0x7f | 0xff, 0xff, 0xff, 0xff, 0x0f, 0x42, 0x3f]))
+        )
+    };
+    let is_ended = logged == Operation::Update && !is_current(&images[1]);
+    is_current(&images[0]).then_some(if is_ended { Operation::Delete } else { logged })
 }
 
 /// The gap that results when the binlog has a statement instead of its rows. The statement's text may contain values

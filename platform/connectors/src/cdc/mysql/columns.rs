@@ -119,6 +119,7 @@ impl AlterationParser {
         };
         let mut position = None;
         let mut says_null = false;
+        let mut attributes = cursor;
         while !cursor.0.is_empty() && !cursor.peek_any("PARTITION BY|REMOVE PARTITIONING") {
             if cursor.eat("FIRST") {
                 position = Some(ColumnPosition::First);
@@ -133,12 +134,26 @@ impl AlterationParser {
                     (true, true, purpose.or(Some(KeyKind::Unique)));
             } else if cursor.eat("REFERENCES") {
                 self.references("", cursor.until("FIRST|AFTER"));
-            } else if cursor.eat_any("WITH SYSTEM VERSIONING|AS ROW") {
+            } else if let ends_version = cursor.peek_any("AS ROW END")
+                && cursor.eat_any("WITH SYSTEM VERSIONING|AS ROW")
+            {
+                column.ends_version |= ends_version;
                 self.alterations.push(Alteration::Versioned(true));
             } else {
                 says_null |= cursor.peek_any("NULL");
                 attribute(&mut cursor, &mut column)?;
             }
+        }
+        if column.generated || column.default == Some(Literal::Computed) {
+            let words = attributes
+                .until("AFTER")
+                .0
+                .iter()
+                .filter_map(|token| match token {
+                    Token::Word(word) | Token::Name(word) => Some(word.clone()),
+                    _ => None,
+                });
+            column.sources = words.collect();
         }
         if let Some(purpose) = purpose {
             let is_long = self.dialect.is_mariadb && column.kind == Type::Text && purpose == KeyKind::Unique;

@@ -108,9 +108,12 @@ pub(crate) struct Column {
     pub increments: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub generated: bool,
-    /// Whether a migration has added it with its present default, so that only the schema tells the value in older rows.
+    /// The columns that its value or its default is computed from.
     #[serde(skip_serializing_if = "is_default")]
-    pub fills_old_rows: bool,
+    pub sources: Vec<String>,
+    /// MariaDB: whether it has the time at which a version of a row has ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ends_version: bool,
 }
 
 impl Column {
@@ -217,6 +220,22 @@ pub(crate) enum Alteration {
     Unrecognized,
 }
 
+impl Alteration {
+    /// The name of the column that it redefines, renames or drops, and the name that this has afterwards.
+    pub(crate) fn names(&self) -> Option<(&str, Option<&str>)> {
+        match self {
+            Alteration::Column {
+                old: Some(old),
+                column,
+                ..
+            } => Some((old, Some(&column.name))),
+            Alteration::Rename { old, new } => Some((old, Some(new))),
+            Alteration::Drop { name, .. } => Some((name, None)),
+            _ => None,
+        }
+    }
+}
+
 /// Names of columns and keys are the same in any case.
 pub(crate) fn is_same(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other) || (!one.is_ascii() && one.to_lowercase() == other.to_lowercase())
@@ -252,6 +271,19 @@ impl TableDefinition {
             .unwrap_or_default()
     }
 
+    /// Where the rows in the log have the end of their version, if the table keeps its history. Unless it declares the
+    /// two columns for that, they follow its own.
+    pub(crate) fn version_end(&self) -> Option<usize> {
+        let declared = || self.columns.iter().position(|column| column.ends_version);
+        self.versioned
+            .then(|| declared().unwrap_or(self.columns.len() + 1))
+    }
+
+    /// How many such columns only the log has.
+    pub(crate) fn undeclared_version_columns(&self) -> usize {
+        2 * usize::from(self.version_end() > Some(self.columns.len()))
+    }
+
     pub(crate) fn count(&self, purpose: KeyKind) -> usize {
         self.keys.iter().filter(|key| key.purpose == purpose).count()
     }
@@ -275,7 +307,10 @@ impl TableDefinition {
             next.charset = charset;
         }
         let names = next.alter_columns(self, alterations)?;
+        let all = next.columns.clone();
         for column in &mut next.columns {
+            // The parser takes every word of an expression for a column.
+            column.sources.retain(|source| find(&all, source).is_some());
             if !column.kind.is_string() && !column.kind.has_labels() {
                 column.charset.clear();
                 continue;
@@ -302,6 +337,12 @@ impl TableDefinition {
         alterations: &[Alteration],
     ) -> Option<Vec<Option<String>>> {
         let mut kept: Vec<Option<Column>> = before.columns.iter().cloned().map(Some).collect();
+        for source in kept.iter_mut().flatten().flat_map(|column| &mut column.sources) {
+            let mut names = alterations.iter().filter_map(Alteration::names);
+            if let Some((_, Some(new))) = names.find(|(old, _)| is_same(old, source)) {
+                new.clone_into(source);
+            }
+        }
         for alteration in alterations {
             let (name, is_optional) = match alteration {
                 Alteration::Column {

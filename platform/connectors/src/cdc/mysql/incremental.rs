@@ -8,7 +8,7 @@ use klamm_connect_runtime::invalid_text::{ESCAPE, escaped, unescaped};
 use klamm_support::clock::unix_us;
 
 use super::changes::ChangeProcessor;
-use super::definition::{Column, TableDefinition, Type, chunk_key};
+use super::definition::{Column, TableDefinition, Type};
 use super::options::MySqlOptions;
 use super::rows::{UNCONVERTED, has_lossy_conversion, selected};
 use super::server::{ServerSession, table_name};
@@ -25,6 +25,8 @@ use crate::mysql::{bytes_literal, literal, quoted};
 pub(crate) struct ChunkViews {
     /// The table of the last view. Converters cache schemas by their address.
     table: Option<(TableDefinition, CapturedTable)>,
+    /// The digest of the catalog at that time.
+    catalog_digest: u32,
 }
 
 impl ChunkViews {
@@ -46,13 +48,25 @@ impl ChunkViews {
             .try_show(name)
             .await?
             .ok_or_else(|| QueryError::Other(ConnectError::Refused("the table is gone".to_owned())))?;
+        // A statement may change which columns are hidden, even if it leaves the same definition.
+        let is_outdated =
+            std::mem::replace(&mut self.catalog_digest, changes.catalog.digest()) != changes.catalog.digest();
         self.table
-            .take_if(|(known, table)| *known != definition || table.name != *name);
+            .take_if(|(known, table)| is_outdated || *known != definition || table.name != *name);
+        let catalog = &changes.catalog;
+        if self.table.is_none() && catalog.get(name).is_none() {
+            // No check of the patterns has seen these columns.
+            let tables = catalog.defined_tables().chain([(name, &definition)]);
+            catalog
+                .hidden
+                .review(options, tables, None)
+                .map_err(QueryError::Other)?;
+        }
         let (definition, table) = match &mut self.table {
             Some(known) => known,
             none => none.insert((
                 definition.clone(),
-                CapturedTable::new(options, name, &definition).map_err(QueryError::Other)?,
+                CapturedTable::new(options, &catalog.hidden, name, &definition).map_err(QueryError::Other)?,
             )),
         };
         let queued = changes.position.progress.tables.front();
@@ -65,7 +79,7 @@ impl ChunkViews {
         Ok(Some(TableView {
             options,
             table,
-            key: chunk_key(definition),
+            key: catalog.hidden.chunk_key(options, name, definition),
             locks,
             is_local,
             origin: SourceInfo {
@@ -125,6 +139,10 @@ impl TableView<'_> {
     pub(crate) fn has_key(&self) -> bool {
         !self.key.is_empty()
     }
+
+    pub(crate) fn table(&self) -> &CapturedTable {
+        self.table
+    }
 }
 
 impl ChunkView for TableView<'_> {
@@ -137,6 +155,7 @@ impl ChunkView for TableView<'_> {
         };
         ChunkQuery {
             from: table_name(&self.table.name),
+            row_filter: None,
             columns: self.table.column_list(self.is_local),
             key: self.key.iter().map(column).collect(),
             key_digest: digest(&described.join(",")),

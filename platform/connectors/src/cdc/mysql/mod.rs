@@ -8,7 +8,8 @@
 //! The other modules are pure. `event` and `group` split the binlog, and `changes` turns it into records: `rows`,
 //! `numbers`, `json` and `charset` decode values, `types` and `table` map them. `catalog` has each table's `definition`
 //! at the `position`: it follows each `statement`, and is checked against each `table_map`. The server's `lookups` fill
-//! in what the log does not tell, and `rewrite` finds the values that a migration changes.
+//! in what the log does not tell, and `rewrite` finds the values that a migration changes. `hidden` follows the hidden
+//! columns through renames.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod any_bytes;
@@ -23,6 +24,7 @@ mod definition;
 mod event;
 mod group;
 mod gtid;
+mod hidden;
 mod incremental;
 mod json;
 mod labels;
@@ -70,7 +72,7 @@ use self::snapshot::Snapshot;
 use self::start::{PendingStart, StartOutcome};
 use self::stream::BinlogStream;
 use self::warnings::filter_warnings;
-use super::signal::Signal;
+use super::signal::{self, Signal};
 use crate::mysql::Connection;
 
 /// The pause between two checks whether the snapshot's lock can be had.
@@ -147,6 +149,19 @@ impl<const IS_MARIADB: bool> Source for BinlogSource<IS_MARIADB> {
 
     fn check_signal(signal: &Json) -> Result<(), ConnectError> {
         Signal::from_json(signal).map(drop).map_err(ConnectError::Config)
+    }
+
+    async fn check_signal_names(settings: &Settings, signal: Json) -> Result<(), ConnectError> {
+        let captured = async {
+            let options = MySqlOptions::from_config(settings.given(), "")?;
+            let mut tables = ServerSession::open(&options.address)
+                .await?
+                .tables(&options)
+                .await?;
+            tables.retain(|table| !table.name.is_empty());
+            Ok(tables)
+        };
+        signal::check_names(signal, Box::pin(captured)).await
     }
 
     async fn start(settings: &Settings, positions: SourceOffsets) -> Result<Self, ConnectError> {

@@ -1,6 +1,6 @@
 //! [`MySqlOptions`]: a task's settings.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
@@ -10,7 +10,7 @@ use klamm_connect_runtime::pattern::Regex;
 use klamm_connect_runtime::settings::{RawConfig, Settings, items};
 use klamm_protocol::Str;
 
-use super::definition::{Column, TableDefinition, Type};
+use super::definition::{Column, Type};
 use super::settings::{SOURCE, renamed};
 use super::types::{MappingModes, UnsignedMode};
 use crate::cdc::envelope::source_schema;
@@ -31,12 +31,6 @@ pub(crate) fn originals<'a>(copy: &'a TableId, endings: &[&str]) -> impl Iterato
             schema: copy.schema.clone(),
             name: name.to_owned(),
         })
-}
-
-/// An entry of an include list.
-pub(crate) struct ListedPattern {
-    pub text: String,
-    pub regex: Regex,
 }
 
 /// Whether the converter of keys or of values may write schemas. A connector without one has that of its `worker`.
@@ -67,16 +61,10 @@ pub(crate) struct MySqlOptions {
     pub has_schema_changes: bool,
     pub has_queries: bool,
     pub has_keys_in_values: bool,
-    /// Whether the keys and the values of records may have schemas.
+    /// Whether the keys of records may have schemas.
     pub has_key_schemas: bool,
-    pub has_value_schemas: bool,
-    /// `database.include.list` and `column.include.list`.
-    pub listed_databases: Vec<ListedPattern>,
-    pub listed_columns: Vec<ListedPattern>,
     /// The tables count their values with invalid text here.
     pub replacements: Arc<ReplacementCounter>,
-    /// The warning about the first BIGINT UNSIGNED that has become negative.
-    pub overflow_warning: Arc<OnceLock<String>>,
     /// Each TinyIntOneToBooleanConverter: its patterns of columns, and whether it wants a length of 1.
     booleans: Vec<(Vec<Regex>, bool)>,
 }
@@ -118,15 +106,14 @@ impl MySqlOptions {
             ("thread", Int64, true),
             ("query", Text, true),
         ];
-        let listed = |name: &str| {
-            let texts = settings.list(name);
-            let each = texts.iter().zip(patterns(name, &texts)?);
-            Ok::<_, ConnectError>(Vec::from_iter(each.map(|(text, regex)| ListedPattern {
-                text: (*text).to_owned(),
-                regex,
-            })))
-        };
         let common = CommonOptions::from_settings(settings, "database")?;
+        if settings.flag("include.query") && !common.hiding.is_empty() {
+            // Through a trigger, a statement also comes with the changes of other tables.
+            return Err(ConnectError::Config(
+                "include.query would show the values of masked and excluded columns. Set it to false"
+                    .to_owned(),
+            ));
+        }
         Ok(MySqlOptions {
             address: Address::from_settings(raw_config)?,
             connector,
@@ -152,11 +139,7 @@ impl MySqlOptions {
             has_queries: settings.flag("include.query"),
             has_keys_in_values: has_keys_in_values(raw_config),
             has_key_schemas: true,
-            has_value_schemas: true,
-            listed_databases: listed("database.include.list")?,
-            listed_columns: listed("column.include.list")?,
             replacements: Arc::default(),
-            overflow_warning: Arc::default(),
             booleans: settings
                 .list("converters")
                 .into_iter()
@@ -167,10 +150,9 @@ impl MySqlOptions {
         })
     }
 
-    /// Finds out from the converters' settings whether records have schemas.
+    /// Finds out from the converters' settings whether keys have schemas.
     pub(crate) fn read_converters(&mut self, connector: &RawConfig, worker: &RawConfig) {
         self.has_key_schemas = writes_schemas(connector, worker, "key.converter");
-        self.has_value_schemas = writes_schemas(connector, worker, "value.converter");
     }
 
     /// Whether a table is captured; without a table's name, whether those of a database may be.
@@ -181,16 +163,6 @@ impl MySqlOptions {
                 true => wanted.container(&name.schema),
                 false => wanted.table(&name.schema, &name.name),
             }
-    }
-
-    /// Whether the filters and masks expose more of a row under the name `to` than under the name `from`. A
-    /// `column.include.list` that has no column of `from` does not count for it.
-    pub(crate) fn reveals(&self, from: &TableId, to: &TableId, definition: &TableDefinition) -> bool {
-        let (common, columns) = (&self.common, &definition.columns);
-        let is_listed = |column: &Column| common.filters.column(&from.schema, &from.name, &column.name);
-        let is_revealed =
-            |column: &Column| common.hides(from, &column.name) && !common.hides(to, &column.name);
-        columns.iter().any(is_listed) && columns.iter().any(is_revealed)
     }
 
     /// Whether a converter makes a column a boolean.

@@ -3,7 +3,7 @@
 //!
 //! In a strict `sql_mode`, the server fails a migration rather than cut a value or replace NULL. It rounds in any mode.
 
-use super::definition::{Alteration, Column, KeyKind, Literal, TableDefinition, Type, is_same};
+use super::definition::{Alteration, Column, KeyKind, TableDefinition, Type, is_same};
 use super::sql::Dialect;
 use crate::cdc::types::{DecimalMode, TimePrecisionMode, TypeMapping};
 
@@ -23,8 +23,8 @@ pub(crate) struct Migration<'a> {
 pub(crate) enum OldValues {
     /// What their records have under the column's name, or NULL if those lack the column.
     Kept,
-    /// The column's default, where their records lack the column.
-    Default,
+    /// Another value than NULL, where their records lack the column.
+    Filled,
     Unknown,
 }
 
@@ -60,10 +60,10 @@ impl Migration<'_> {
             && keeps_expression
             && keeps_representation(old, new, self.dialect)
             && (holds_all_values(old, new) || (is_strict && !shortens_text(old, new)));
-        match (is_kept, old.fills_old_rows) {
-            (true, false) => OldValues::Kept,
-            (true, true) if old.default == new.default => OldValues::Default,
-            _ => OldValues::Unknown,
+        if is_kept {
+            OldValues::Kept
+        } else {
+            OldValues::Unknown
         }
     }
 
@@ -77,19 +77,15 @@ impl Migration<'_> {
         // A migration's copy does not tell a renamed column from a dropped and an added one.
         let may_be_renamed = self.alterations.is_empty() && self.lost_names().next().is_some();
         match &new.default {
-            _ if has_had_name || may_be_renamed || new.generated || new.increments => OldValues::Unknown,
-            None if !is_required => OldValues::Kept,
-            Some(default) if is_stored_as_written(new, default) => OldValues::Default,
-            _ => OldValues::Unknown,
+            _ if has_had_name || may_be_renamed => OldValues::Unknown,
+            None if !is_required && !new.generated && !new.increments => OldValues::Kept,
+            _ => OldValues::Filled,
         }
     }
 
-    /// `after`, with what the next migration has to know about this one. A snapshot makes up for all defaults.
-    pub(crate) fn remembered(&self, gets_snapshot: bool) -> TableDefinition {
+    /// `after`, with what the next migration has to know about this one.
+    pub(crate) fn remembered(&self) -> TableDefinition {
         let mut definition = self.after.clone();
-        for (at, column) in definition.columns.iter_mut().enumerate() {
-            column.fills_old_rows = !gets_snapshot && self.old_values(at) == OldValues::Default;
-        }
         let former = self.before.former_columns.iter().chain(self.lost_names());
         let mut former = Vec::from_iter(former.filter(|name| self.after.find(name).is_none()).cloned());
         former.drain(..former.len().saturating_sub(FORMER_COLUMNS_MAX));
@@ -188,22 +184,6 @@ pub(crate) fn keeps_rows_of_any_table(alterations: &[Alteration]) -> bool {
         | Alteration::Charset(_) => true,
         _ => false,
     })
-}
-
-/// Whether the server stores a default as the statement has it: it neither rounds it, nor reads it in a time zone.
-fn is_stored_as_written(column: &Column, default: &Literal) -> bool {
-    let fraction_digits = |text: &str| text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    match (default, column.kind) {
-        (Literal::Text(_) | Literal::Bytes(_), kind) if kind.width().is_some() || kind == Type::Bit => true,
-        (Literal::Text(_), Type::VarChar | Type::Text | Type::Enum | Type::Date) => true,
-        (Literal::Text(text), Type::Char) => !text.ends_with(' '),
-        (Literal::Text(_), Type::Float | Type::Double) => column.scale.is_none(),
-        (Literal::Text(text), Type::Decimal) => fraction_digits(text) <= column.scale.unwrap_or(0) as usize,
-        (Literal::Text(text), Type::Time | Type::DateTime) => {
-            text.contains(':') && fraction_digits(text) <= column.length.unwrap_or(0) as usize
-        }
-        _ => false,
-    }
 }
 
 /// Whether the type has changed to another family. All integers are one family, and so is all text.
@@ -334,7 +314,7 @@ mod tests {
                     }
                 });
                 // As after a restart.
-                let stored = serde_json::to_string(&migration.remembered(found == Some(OldValues::Unknown)));
+                let stored = serde_json::to_string(&migration.remembered());
                 before = serde_json::from_str(&stored.unwrap()).unwrap();
             }
             found.unwrap()
@@ -403,50 +383,19 @@ mod tests {
     }
 
     #[test]
-    fn a_default_tells_the_values_of_an_added_column_only_while_it_stays() {
-        for (statements, expected) in [
-            ("ADD `a` tinyint(1) DEFAULT FALSE NOT NULL", OldValues::Default),
-            (
-                "ADD COLUMN `a` VARCHAR(191) NOT NULL DEFAULT 'x';MODIFY a varchar(255) DEFAULT 'x'",
-                OldValues::Default,
-            ),
-            (
-                "ADD COLUMN `a` bool DEFAULT b'1' NOT NULL;ALTER COLUMN `a` DROP DEFAULT",
-                OldValues::Unknown,
-            ),
-            (
-                "ADD a int DEFAULT 3;ADD c int;ALTER a SET DEFAULT 4",
-                OldValues::Unknown,
-            ),
-            (
-                "ADD a int DEFAULT 3;CHANGE `a` `a` int DEFAULT NULL",
-                OldValues::Unknown,
-            ),
-            (
-                "ADD COLUMN `a` integer DEFAULT 3 NULL;ALTER COLUMN `a` SET DEFAULT NULL",
-                OldValues::Unknown,
-            ),
-            (
-                "ADD COLUMN `a` DATETIME(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3)",
-                OldValues::Unknown,
-            ),
-            ("ADD `a` int AS (id + 1) STORED", OldValues::Unknown),
-            ("ADD COLUMN `a` INTEGER NOT NULL", OldValues::Unknown),
-            (
-                "ADD COLUMN `a` longtext DEFAULT ('') NOT NULL",
-                OldValues::Unknown,
-            ),
-            (
-                "ADD a timestamp NULL DEFAULT '2020-01-01 00:00:00'",
-                OldValues::Unknown,
-            ),
-            ("ADD a timestamp", OldValues::Unknown),
-            ("ADD a decimal(5,1) DEFAULT 1.25", OldValues::Unknown),
+    fn an_added_column_is_filled_unless_it_is_null() {
+        for parts in [
+            "ADD `a` tinyint(1) DEFAULT FALSE NOT NULL",
+            "ADD COLUMN `a` DATETIME(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3)",
+            "ADD `a` int AS (id + 1) STORED",
+            "ADD COLUMN `a` INTEGER NOT NULL",
+            "ADD COLUMN `a` longtext DEFAULT ('') NOT NULL",
+            "ADD a timestamp",
         ] {
             assert_eq!(
-                old_values("b int", statements, false),
-                [expected; 2],
-                "{statements}"
+                old_values("b int", parts, false),
+                [OldValues::Filled; 2],
+                "{parts}"
             );
         }
     }
@@ -496,7 +445,6 @@ mod tests {
             ("a int", "RENAME COLUMN a TO b;ADD a int", false),
             ("b int", "RENAME COLUMN b TO a", false),
             ("a int, b int", "CHANGE a b int, CHANGE b a int", false),
-            ("b int", "ADD a datetime DEFAULT NOW()", false),
             ("a decimal(5,2)", "MODIFY a decimal(9,4)", true),
             ("a datetime", "MODIFY a datetime(6)", true),
         ] {

@@ -9,6 +9,7 @@ use klamm_support::clock::unix_us;
 
 use super::changes::ChangeProcessor;
 use super::definition::{TableDefinition, chunk_key, is_same};
+use super::hidden::HiddenColumns;
 use super::locks::{LockOutcome, LockScope, SnapshotLocks};
 use super::options::MySqlOptions;
 use super::position::{BinlogPosition, SourceOffset, to_stored};
@@ -78,16 +79,18 @@ pub(crate) struct Snapshot(snapshot::Snapshot<TableReader>);
 impl Snapshot {
     pub(crate) fn new(
         options: &MySqlOptions,
-        position: &SourceOffset,
+        changes: &ChangeProcessor,
         tables: Vec<(TableId, Option<TableDefinition>)>,
         view_position: ViewPosition,
     ) -> Snapshot {
+        let position = &changes.position;
         let is_table = |(name, definition): &(TableId, Option<TableDefinition>)| {
             !name.name.is_empty() && definition.as_ref().is_none_or(|definition| !definition.sequence)
         };
         let reader = TableReader {
             schema_changes: SchemaChanges::new(options),
-            ..TableReader::new(&position.binlog, position.notes.snapshot_truncates)
+            is_initial: true,
+            ..TableReader::new(changes, position.notes.snapshot_truncates)
         };
         let waiting = tables.into_iter().filter(is_table).collect();
         Snapshot(snapshot::Snapshot::new(
@@ -132,13 +135,13 @@ pub(crate) struct BlockingSnapshot {
 }
 
 impl BlockingSnapshot {
-    /// Begins the snapshot, while the stream is at `binlog`.
+    /// Begins the snapshot, while the stream waits at the position of `changes`.
     pub(crate) async fn begin(
         options: &MySqlOptions,
         server: &mut ServerSession,
         locks: &mut SnapshotLocks,
         queued: &TableSnapshot,
-        binlog: &BinlogPosition,
+        changes: &ChangeProcessor,
     ) -> Result<BlockingSnapshot, ConnectError> {
         let table = queued.table();
         let scopes = [LockScope::Tables, LockScope::Server];
@@ -157,9 +160,21 @@ impl BlockingSnapshot {
             table.plain()
         );
         let definition = server.show(&table).await?.map(|(definition, _)| definition);
+        if let Some(shown) = &definition
+            && changes.catalog.hidden.may_have_swapped(
+                &table,
+                changes.catalog.get(&table).map(|known| &**known),
+                shown,
+            )
+        {
+            return Err(ConnectError::Unavailable(
+                "a statement ahead in the log renames its columns".to_owned(),
+            ));
+        }
+        let truncates = queued.replaces && !(queued.is_first && options.common.naming.skips("t"));
         let snapshot = snapshot::Snapshot::new(
             &options.common,
-            TableReader::new(binlog, queued.replaces && !options.common.naming.skips("t")),
+            TableReader::new(changes, truncates),
             [(table.clone(), definition)].into(),
             FinishedTables::default(),
             ViewPosition::Later(to_stored(&view.at)),
@@ -189,7 +204,9 @@ impl BlockingSnapshot {
         position.notes.empty_topics.remove(&self.table.plain());
         if is_done && postponed.tables.is_empty() {
             let queued = &mut position.progress.tables;
-            queued.retain(|queued| !queued.is_mandatory || queued.table() != self.table);
+            queued.retain(|queued| {
+                (!queued.is_mandatory && queued.filter.is_some()) || queued.table() != self.table
+            });
         }
         Ok(is_done)
     }
@@ -197,6 +214,9 @@ impl BlockingSnapshot {
 
 struct TableReader {
     schema_changes: Option<SchemaChanges>,
+    hidden: HiddenColumns,
+    /// Whether the settings for the initial snapshot choose the tables.
+    is_initial: bool,
     /// Whether a truncate event precedes the rows of each table.
     truncates: bool,
     origin: SourceInfo,
@@ -205,14 +225,16 @@ struct TableReader {
 impl TableReader {
     /// The rows get the position from which the log is read afterwards. The view may be later, but then the changes in
     /// between would have lower positions than the rows that they follow.
-    fn new(binlog: &BinlogPosition, truncates: bool) -> TableReader {
+    fn new(changes: &ChangeProcessor, truncates: bool) -> TableReader {
         TableReader {
             schema_changes: None,
+            hidden: changes.catalog.hidden.clone(),
+            is_initial: false,
             truncates,
             origin: SourceInfo {
                 snapshot: Some("true"),
                 committed_us: unix_us(),
-                at: binlog.at.clone(),
+                at: changes.position.binlog.at.clone(),
                 ..SourceInfo::default()
             },
         }
@@ -242,7 +264,7 @@ impl SnapshotReader for TableReader {
     ) -> Result<OpenedTable<CapturedTable>, ConnectError> {
         let (from, copies) = (
             table_name(name),
-            options.common.has_snapshot && options.common.is_in_snapshot(name),
+            !self.is_initial || (options.common.has_snapshot && options.common.is_in_snapshot(name)),
         );
         savepoint(server, "").await?;
         // From here on, no statement can change the definition.
@@ -276,7 +298,7 @@ impl SnapshotReader for TableReader {
             let has_key = present.is_some_and(|(definition, _)| !chunk_key(&definition).is_empty());
             return Ok(OpenedTable::Migrated { has_key });
         };
-        let table = CapturedTable::new(options, name, &definition)?;
+        let table = CapturedTable::new(options, &self.hidden, name, &definition)?;
         if self.truncates && options.common.snapshots_all_rows(name) {
             records.push(self.truncation(options, &table));
         }

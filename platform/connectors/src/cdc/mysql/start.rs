@@ -1,6 +1,6 @@
 //! Finds where a task starts. A gap in the binlog fails the task, unless the user has requested a repair.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use klamm_connect_runtime::topic_warnings::MISSED_CHANGES;
 use super::binlog_client::{BinlogClient, FIRST_POS, OpenDumpError};
 use super::catalog::Catalog;
 use super::changes::ChangeProcessor;
+use super::definition::TableDefinition;
 use super::event::BinlogCoordinates;
 use super::gtid::GtidSet;
 use super::locks::{LockScope, SnapshotLocks};
@@ -19,7 +20,7 @@ use super::position::{BinlogPosition, OffsetExtras, SourceOffset, to_stored};
 use super::server::{ServerSession, check_version};
 use super::snapshot::{Snapshot, open_view};
 use super::twins;
-use super::upgrade::correct_stored_labels;
+use super::upgrade::{add_stored_sources, check_former_columns, correct_stored_labels};
 use crate::cdc::keyless::ViewPosition;
 use crate::jdbc::TableId;
 
@@ -57,6 +58,10 @@ pub(crate) async fn prepare(
         .transpose()
         .map_err(|problem| ConnectError::Config(format!("the stored offset cannot be used: {problem}")))?;
     let is_repair_requested = positions.signals().any(|(_, signal)| signal["type"] == "mend");
+    if !is_repair_requested {
+        check_former_columns(options, &catalog)?;
+    }
+    catalog.note_hidden(options);
     let (mut resumed, mut is_sealed) =
         stored.map_or((None, false), |(position, is_sealed)| (Some(position), is_sealed));
     if resumed.is_none() && mode.ends_with("recovery") {
@@ -114,6 +119,7 @@ pub(crate) async fn prepare(
         catalog,
         server.sql_decoder.clone(),
     );
+    changes.visible_tables = server.visible_tables().await?;
     if is_repair_requested {
         changes.position.notes.warnings.clear();
         changes.position.keyless.clear_warning();
@@ -145,7 +151,7 @@ pub(crate) async fn prepare(
         _ => {}
     }
     for database in tables.iter().filter(|name| name.name.is_empty()) {
-        if common.filters.listed.is_empty() && !server.shows_all(&database.schema).await? {
+        if common.filters.tables.included.is_empty() && !server.shows_all(&database.schema).await? {
             changes.partly_visible.push(database.schema.clone());
         }
     }
@@ -157,6 +163,7 @@ pub(crate) async fn prepare(
     if is_resumed && common.streams_changes {
         let queued = changes.position.progress.tables.clone();
         correct_stored_labels(options, server, &mut changes).await?;
+        add_stored_sources(options, server, &mut changes).await?;
         load_added_tables(options, server, &mut changes, &tables, is_sealed).await?;
         if copies {
             // The snapshot that follows reads the added tables, also those without a key.
@@ -202,6 +209,7 @@ impl PendingStart {
             }
         }
         server.forget_ahead();
+        review_hidden(options, server, changes).await?;
         let notes = &changes.position.notes;
         if common.streams_changes
             && (!notes.knows_uncaptured_tables || notes.lists != Some(common.filters.lists))
@@ -223,6 +231,44 @@ impl PendingStart {
         }
         Ok(outcome)
     }
+}
+
+/// Checks the patterns for hidden columns. One may be for a column that a statement ahead in the log adds.
+async fn review_hidden(
+    options: &MySqlOptions,
+    server: &mut ServerSession,
+    changes: &mut ChangeProcessor,
+) -> Result<(), ConnectError> {
+    let existing = Vec::from_iter(changes.visible_tables.iter().map(TableId::plain));
+    let catalog = &mut changes.catalog;
+    if catalog
+        .hidden
+        .review(options, catalog.defined_tables(), Some(&existing))
+        .is_ok()
+    {
+        return Ok(());
+    }
+    let mut awaited = BTreeMap::new();
+    for (name, known) in catalog.defined_tables() {
+        // After a rename, the changes before it would show the column.
+        let keeps_columns = |shown: &TableDefinition| {
+            known
+                .columns
+                .iter()
+                .all(|column| shown.find(&column.name).is_some())
+        };
+        if let Some((shown, _)) = server.show(name).await?.filter(|(shown, _)| keeps_columns(shown)) {
+            awaited.insert(
+                name.clone(),
+                shown.columns.into_iter().map(|column| column.name).collect(),
+            );
+        }
+    }
+    catalog.hidden.awaited = awaited;
+    catalog
+        .hidden
+        .review(options, catalog.defined_tables(), Some(&existing))
+        .map(drop)
 }
 
 /// Whether a snapshot after a gap removes the earlier rows from the topics.
@@ -468,7 +514,16 @@ async fn begin(
             definitions.push(server.show(table).await?.map(|(definition, _)| definition));
         }
     }
-    let tables: Vec<_> = tables.into_iter().zip(definitions).collect();
+    let mut tables: Vec<_> = tables.into_iter().zip(definitions).collect();
+    let catalog = &changes.catalog;
+    for (name, definition) in tables.iter_mut().filter(|_| is_resumed) {
+        // The stream has to follow that statement first, so the table waits for an incremental snapshot.
+        definition.take_if(|later| {
+            catalog
+                .hidden
+                .may_have_swapped(name, catalog.get(name).map(|known| &**known), later)
+        });
+    }
     changes.position.notes.empty_topics.clear();
     if !is_resumed {
         for (name, definition) in &tables {
@@ -490,10 +545,5 @@ async fn begin(
         true => ViewPosition::Later(to_stored(&view.at).filter(|_| may_skip)),
         false => ViewPosition::Same,
     };
-    Ok(Some(Snapshot::new(
-        options,
-        &changes.position,
-        tables,
-        view_position,
-    )))
+    Ok(Some(Snapshot::new(options, changes, tables, view_position)))
 }

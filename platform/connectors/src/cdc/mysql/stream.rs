@@ -23,10 +23,12 @@ use super::position::BinlogPosition;
 use super::prepared::PreparedTransactions;
 use super::server::{GroupEvents, ServerSession};
 use super::snapshot::BlockingSnapshot;
+use super::table::CapturedTable;
 use super::warnings::{filter_warnings, table_warnings};
 use crate::cdc::backlog::PollSummary;
 use crate::cdc::envelope::heartbeat;
 use crate::cdc::session::QueryError;
+use crate::cdc::signal::TableSnapshot;
 use crate::jdbc::TableId;
 
 /// After this time without changes, a poll returns an empty result.
@@ -311,13 +313,19 @@ impl BinlogStream {
     ) -> Result<(), ConnectError> {
         let server = &mut *self.server;
         let mut view = self.views.open(options, server, &self.changes, table).await;
-        if matches!(&view, Ok(Some(view)) if !view.has_key())
+        // With keys in its records, a table whose own key is hidden can be read at once at any time.
+        let is_keyed = |queued: &TableSnapshot, captured: &CapturedTable| {
+            captured.has_keys()
+                && queued.filter.is_none()
+                && !options.common.selects.contains_key(&table.plain())
+        };
+        if let Ok(Some(opened)) = &view
+            && !opened.has_key()
             && let Some(queued) = self.changes.position.progress.tables.front()
-            && self.changes.may_block(options, queued)
+            && (self.changes.may_block(options, queued) || is_keyed(queued, opened.table()))
         {
             server.connection.run("ROLLBACK").await?;
-            let binlog = &self.changes.position.binlog;
-            match BlockingSnapshot::begin(options, server, &mut self.locks, queued, binlog).await {
+            match BlockingSnapshot::begin(options, server, &mut self.locks, queued, &self.changes).await {
                 Ok(snapshot) => {
                     self.blocking = Some(Box::new(snapshot));
                     self.changes.forget_layouts();

@@ -1,6 +1,6 @@
 //! Converts the rows of MySQL and MariaDB to a table's records. Pure.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
@@ -11,11 +11,12 @@ use klamm_protocol::Str;
 use super::byte_reader::ParseResult;
 use super::definition::{Column, TableDefinition, Type};
 use super::event::BinlogCoordinates;
-use super::options::{MySqlOptions, originals};
+use super::hidden::HiddenColumns;
+use super::options::MySqlOptions;
 use super::rows::{Cell, TextDecoder, selected, selected_key};
 use super::types::{Conversion, MappingModes};
 use crate::cdc::envelope::{ChangeMetadata, EnvelopeBuilder};
-use crate::cdc::masks::{Mask, MaskedColumn};
+use crate::cdc::masks::{Mask, MaskedColumn, UNQUOTED_FAILURE};
 use crate::cdc::options::ColumnInfo;
 use crate::cdc::snapshot::SelectedColumn;
 use crate::jdbc::TableId;
@@ -86,6 +87,7 @@ pub(crate) fn shared(name: &TableId) -> (Str, Str) {
 }
 
 /// A column as a field of keys or of values.
+#[derive(Clone)]
 struct ColumnField {
     /// The column's index.
     at: usize,
@@ -112,7 +114,6 @@ pub(crate) struct CapturedTable {
     modes: MappingModes,
     has_keys_in_values: bool,
     replacements: Arc<ReplacementCounter>,
-    overflow_warning: Arc<OnceLock<String>>,
 }
 
 impl CapturedTable {
@@ -120,16 +121,21 @@ impl CapturedTable {
     /// [`ConnectError::Config`] if the table cannot be captured.
     pub(crate) fn new(
         options: &MySqlOptions,
+        hidden: &HiddenColumns,
         name: &TableId,
         definition: &TableDefinition,
     ) -> Result<CapturedTable, ConnectError> {
         let (plain, columns) = (name.plain(), &definition.columns);
-        if definition.versioned {
+        if columns
+            .iter()
+            .any(|column| column.ends_version && column.kind != Type::Timestamp)
+        {
             return Err(ConnectError::Config(format!(
-                "the table {plain} has system versioning, so the log shows its deletions as updates and its history as \
-                 rows. Leave it out with table.exclude.list"
+                "the table {plain} has system versioning by the ids of transactions, whose changes the log has as statements. \
+                 Leave it out with table.exclude.list"
             )));
         }
+        let hidings = hidden.hidings(options, name, definition);
         let (identity, is_primary) = definition.identity();
         let declared = columns.iter().enumerate().map(|(at, column)| ColumnInfo {
             name: &column.name,
@@ -139,36 +145,12 @@ impl CapturedTable {
                 .map_or(0, |binlog| binlog + 1),
             key_is_unique_index: !is_primary,
             key_is_partial: false,
-            is_generated: column.generated,
+            hiding: hidings[at].as_ref(),
         });
-        // A migration's copy gets all rows of its original, and the table that it leaves behind keeps them.
-        let original = originals(name, &["_gho", "_new", "_del", "_old"])
-            .find(|original| options.reveals(original, name, definition));
-        let ruling = original.as_ref().unwrap_or(name);
-        let roles = options
-            .common
-            .roles(&ruling.schema, &ruling.name, &declared.collect::<Vec<_>>());
+        let roles = options.common.roles(name, &declared.collect::<Vec<_>>())?;
         let (mut key, mut row) = (Vec::new(), Vec::new());
         for (at, (column, role)) in columns.iter().zip(&roles).enumerate() {
             let (schema, reading) = options.modes.field(column, options.is_boolean(name, column));
-            if role.key > 0 {
-                key.push(ColumnField {
-                    at,
-                    schema: Arc::clone(&schema),
-                    reading,
-                    mask: None,
-                    is_key: true,
-                });
-            }
-            if role.is_excluded {
-                if role.key > 0 {
-                    tracing::warn!(
-                        "table {plain}: column {} is left out of values, but not of keys",
-                        column.name
-                    );
-                }
-                continue;
-            }
             let target = MaskedColumn {
                 name: &column.name,
                 length: length(column),
@@ -179,15 +161,17 @@ impl CapturedTable {
             let masked = role
                 .mask
                 .as_ref()
-                .and_then(|mask| mask.schema(&schema, &plain, &target));
-            let mask = role.mask.clone().filter(|_| masked.is_some());
-            row.push(ColumnField {
+                .map(|mask| mask.for_column(&schema, &plain, &target));
+            let (masked_schema, mask) = masked.transpose()?.flatten().unzip();
+            let field = ColumnField {
                 at,
-                schema: masked.unwrap_or(schema),
+                schema: masked_schema.unwrap_or(schema),
                 reading,
                 mask,
                 is_key: role.key > 0,
-            });
+            };
+            key.extend(field.is_key.then(|| field.clone()));
+            row.extend((!role.is_excluded).then_some(field));
         }
         key.sort_by_key(|part| roles[part.at].key);
         let fields = |parts: &[ColumnField]| {
@@ -218,7 +202,6 @@ impl CapturedTable {
             modes: options.modes,
             has_keys_in_values: options.has_keys_in_values,
             replacements: Arc::clone(&options.replacements),
-            overflow_warning: Arc::clone(&options.overflow_warning),
         })
     }
 
@@ -245,13 +228,6 @@ impl CapturedTable {
     /// The names of the columns in the values of records.
     pub(crate) fn value_names(&self) -> impl Iterator<Item = &str> {
         self.row.iter().map(|part| &*self.columns[part.at].name)
-    }
-
-    /// Whether the schema of values has a default for a column.
-    pub(crate) fn has_schema_default(&self, at: usize) -> bool {
-        self.row
-            .iter()
-            .any(|part| part.at == at && part.schema.default.is_some())
     }
 
     /// Whether the server may compute a value while a query reads it, which it does in the session's time zone.
@@ -317,7 +293,7 @@ impl CapturedTable {
         let (mut values, mut inexact) = (Vec::with_capacity(self.key.len()), Vec::new());
         for part in &self.key {
             let (cell, column) = (cells(part.at), &self.columns[part.at]);
-            if let Ok(cell) = &cell {
+            if let (Ok(cell), None) = (&cell, &part.mask) {
                 let value = self.modes.inexact(cell, part.reading, column);
                 inexact.extend(value.map(|value| (&*column.name, value)));
             }
@@ -344,15 +320,8 @@ impl CapturedTable {
 
     fn value(&self, part: &ColumnField, cell: ParseResult<Cell>) -> Result<Value, ConnectError> {
         let column = &self.columns[part.at];
-        if cell.as_ref().is_ok_and(|cell| self.modes.wraps_unasked(cell)) {
-            self.overflow_warning.get_or_init(|| {
-                format!(
-                    "in the column {} of {}, numbers from 2^63 on have become negative, as in Debezium; adding 2^64 \
-                     restores them. bigint.unsigned.handling.mode=precise keeps them, and long accepts this",
-                    column.name,
-                    self.name.plain()
-                )
-            });
+        if let Some(value) = part.mask.as_ref().and_then(Mask::constant) {
+            return Ok(value);
         }
         let value = cell.and_then(|cell| match cell {
             Cell::InvalidUtf8(bytes) => Ok(Value::String(
@@ -371,6 +340,11 @@ impl CapturedTable {
             cell => self.modes.value(cell, part.reading, column),
         });
         let value = value.map_err(|error| {
+            let error = if part.mask.is_some() {
+                UNQUOTED_FAILURE
+            } else {
+                &error
+            };
             ConnectError::Record(format!(
                 "table {}, column {}: {error}",
                 self.name.plain(),
@@ -378,7 +352,8 @@ impl CapturedTable {
             ))
         })?;
         Ok(match &part.mask {
-            Some(mask) => mask.apply(value, length(column)),
+            // A hash that is cut could give two rows one key.
+            Some(mask) => mask.apply(value, length(column).filter(|_| !part.is_key)),
             None => value,
         })
     }

@@ -218,6 +218,10 @@ impl TableMap {
         let Some((own, hidden)) = self.columns.split_at_checked(definition.columns.len()) else {
             return false;
         };
+        let Some((versions, hidden)) = hidden.split_at_checked(definition.undeclared_version_columns())
+        else {
+            return false;
+        };
         let is_hash = |column: &LoggedColumn| {
             column.stored == StorageType::Int(8) && column.name.as_ref().is_none_or(|name| is_hash(name))
         };
@@ -229,6 +233,9 @@ impl TableMap {
         };
         hidden.len() <= definition.count(KeyKind::Hashed)
             && hidden.iter().all(is_hash)
+            && versions
+                .iter()
+                .all(|column| column.stored == StorageType::Timestamp(Some(6)))
             && own.iter().zip(&definition.columns).all(fits)
     }
 
@@ -241,8 +248,13 @@ impl TableMap {
             ..hint.clone()
         };
         let mut hashes = 0;
+        let mut has_versions = false;
         for logged in &self.columns {
             let name = logged.name.clone()?;
+            if hint.undeclared_version_columns() > 0 && ["row_start", "row_end"].contains(&name.as_str()) {
+                has_versions = true;
+                continue;
+            }
             if is_hash(&name) && hint.find(&name).is_none() {
                 hashes += 1;
                 continue;
@@ -261,11 +273,13 @@ impl TableMap {
             }
             definition.columns.push(column);
         }
-        let key: Vec<String> = self
+        definition.versioned &= has_versions || definition.columns.iter().any(|column| column.ends_version);
+        let mut key: Vec<String> = self
             .key
             .iter()
             .map(|at| self.columns.get(*at)?.name.clone())
             .collect::<Option<_>>()?;
+        key.retain(|name| definition.find(name).is_some());
         let is_kept = |known: &&Key| {
             known.purpose != KeyKind::Primary
                 && known.columns.iter().all(|name| definition.find(name).is_some())

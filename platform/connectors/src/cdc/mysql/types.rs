@@ -20,7 +20,7 @@ use crate::postgres::text_parser::{Encoding, TimeUnit};
 /// `bigint.unsigned.handling.mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum UnsignedMode {
-    /// Like `Long`, with a warning about the first number that becomes negative.
+    /// Like `Long`, but a number that would become negative is an error.
     #[default]
     Unset,
     /// The same 64 bits with a sign, so a number from 2^63 on is negative.
@@ -64,7 +64,6 @@ impl MappingModes {
         };
         let mut schema = schema.optional(!column.required);
         schema.default = default(column)
-            .filter(|cell| !self.wraps_unasked(cell))
             .and_then(|cell| self.value(cell, reading, column).ok())
             .filter(|value| !value.is_null());
         (Arc::new(schema), reading)
@@ -171,6 +170,10 @@ impl MappingModes {
             }
             (Cell::Decimal(text), _) => Value::Float(text.parse().map_err(|_| "it is no number")?),
             (Cell::Large(number), Conversion::Decimal(_)) => unscaled(&number.to_string(), 0)?,
+            (Cell::Large(_), _) if self.unsigned == UnsignedMode::Unset => {
+                return Err("its value is 2^63 or more. bigint.unsigned.handling.mode=precise can hold it, and with long it \
+                    becomes negative".to_owned());
+            }
             (Cell::Large(number), _) => Value::Int(number as i64),
             (Cell::Plain(Value::Int(number)), Conversion::Decimal(_)) => unscaled(&number.to_string(), 0)?,
             (Cell::Plain(Value::Int(number)), Conversion::Boolean) => Value::Boolean(number != 0),
@@ -193,11 +196,6 @@ impl MappingModes {
                 ));
             }
         })
-    }
-
-    /// Whether a number becomes negative, although the user has not chosen that mode.
-    pub(crate) fn wraps_unasked(&self, cell: &Cell) -> bool {
-        matches!(cell, Cell::Large(_)) && self.unsigned == UnsignedMode::Unset
     }
 
     /// `None` unless other cells of the column may become the same value as this one.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::changes::ChangeProcessor;
 use super::definition::KeyKind;
 use super::labels::is_doubtful;
-use super::options::{ListedPattern, MySqlOptions};
+use super::options::MySqlOptions;
 use super::server::ServerSession;
+use crate::cdc::options::ExistingNames;
 
 /// How many shared topics the status names.
 const SHARED_MAX: usize = 5;
@@ -14,9 +15,10 @@ const SHARED_MAX: usize = 5;
 /// Returns warnings where the captured tables and their topics differ from what the settings suggest.
 pub(crate) fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor) -> Vec<String> {
     let (naming, mut warnings) = (&options.common.naming, Vec::new());
-    let (mut names, mut topics) = (Vec::new(), BTreeMap::new());
+    let mut names = ExistingNames::default();
+    let mut topics = BTreeMap::new();
     for (table, _) in changes.catalog.tables() {
-        names.push(table.plain());
+        names.captured.push(table.plain());
         let topic = naming.topic(&[&naming.prefix, &table.schema, &table.name]);
         if let Some(other) = topics
             .insert(topic.clone(), table)
@@ -30,33 +32,28 @@ pub(crate) fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor)
             ));
         }
     }
-    let unmatched = options.common.filters.unmatched(&names);
-    if !unmatched.is_empty() {
-        warnings.push(format!(
-            "table.include.list: {:.500} matches no captured table. If the table exists, grant the user SELECT on it \
-             and restart the task",
-            unmatched.join(", ")
-        ));
+    let catalog = &changes.catalog;
+    for table in changes.visible_tables.iter().chain(catalog.names()) {
+        if table.name.is_empty() {
+            names.containers.push(table.schema.clone());
+        } else {
+            names.tables.push(table.plain());
+        }
     }
-    let databases = changes.catalog.databases().map(str::to_owned);
-    let unmatched = unmatched_patterns(&options.listed_databases, databases);
-    if !unmatched.is_empty() {
-        warnings.push(format!(
-            "database.include.list: {unmatched:.500} matches no database. If the database exists, grant the user SELECT on \
-             it and restart the task"
-        ));
+    for (table, definition) in catalog
+        .defined_tables()
+        .filter(|_| options.common.lists_columns())
+    {
+        let columns = definition.columns.iter();
+        names
+            .columns
+            .extend(columns.map(|column| format!("{}.{}", table.plain(), column.name)));
     }
-    let columns = changes.catalog.tables().flat_map(|(table, definition)| {
-        let columns = definition.into_iter().flat_map(|definition| &definition.columns);
-        columns.map(move |column| format!("{}.{}", table.plain(), column.name))
-    });
-    let unmatched = unmatched_patterns(&options.listed_columns, columns);
-    if !unmatched.is_empty() {
-        warnings.push(format!(
-            "column.include.list: {unmatched:.500} matches no column of a captured table. If the name is misspelt or the \
-             column was renamed, records lack that column"
-        ));
-    }
+    let advice = "If it exists, grant the user SELECT on it and restart the task";
+    warnings.extend(options.common.unmatched_names(&names, advice));
+    // A mistake stops the task before the table's next change.
+    let of_hidden = catalog.hidden.review(options, catalog.defined_tables(), None);
+    warnings.extend(of_hidden.unwrap_or_else(|mistake| vec![mistake.to_string()]));
     if !changes.partly_visible.is_empty() {
         warnings.push(format!(
             "the user may not see every table in {:.500}, and hidden tables get no snapshot. Grant it SELECT on the \
@@ -70,11 +67,7 @@ pub(crate) fn filter_warnings(options: &MySqlOptions, changes: &ChangeProcessor)
 /// Returns warnings about changes of captured tables that the binlog does not contain.
 pub(crate) fn table_warnings(server: &ServerSession, changes: &ChangeProcessor) -> Vec<String> {
     let (mut cascading, mut doubtful, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, definition) in changes
-        .catalog
-        .tables()
-        .filter_map(|(name, definition)| Some((name, definition?)))
-    {
+    for (name, definition) in changes.catalog.defined_tables() {
         // MySQL logs cascades since it has this variable.
         if definition.count(KeyKind::Cascading) > 0 && server.variable("innodb_native_foreign_keys") != "OFF"
         {
@@ -119,16 +112,4 @@ pub(crate) fn table_warnings(server: &ServerSession, changes: &ChangeProcessor) 
         );
     }
     warnings
-}
-
-/// The patterns that match none of these names, with commas between them.
-fn unmatched_patterns(patterns: &[ListedPattern], names: impl Iterator<Item = String>) -> String {
-    let mut unmatched = Vec::from_iter(patterns);
-    for name in names {
-        if unmatched.is_empty() {
-            break;
-        }
-        unmatched.retain(|pattern| !pattern.regex.is_match(&name));
-    }
-    Vec::from_iter(unmatched.iter().map(|pattern| &*pattern.text)).join(", ")
 }

@@ -68,11 +68,6 @@ fn zero_text(type_oid: u32) -> Option<&'static str> {
     }
 }
 
-/// Whether a schema has the default of such a column under all settings. A `numeric` without a scale may be a struct.
-pub(crate) fn is_in_schema(type_oid: u32, modifier: i32) -> bool {
-    zero_text(type_oid).is_some() && (type_oid != oid::NUMERIC || modifier != -1)
-}
-
 /// The default of an array, if it is a literal of plain values.
 pub(crate) fn array_of(expression: &str, reading: &TextParser) -> Option<Value> {
     let text = quoted(expression.strip_prefix('\'')?);
@@ -80,22 +75,6 @@ pub(crate) fn array_of(expression: &str, reading: &TextParser) -> Option<Value> 
     let value = reading.read(&Bytes::from(text)).ok()?;
     let is_constant = expression.ends_with("[]") && !expression.contains("||");
     matches!(&value, Value::Array(items) if is_constant && items.iter().all(is_plain)).then_some(value)
-}
-
-/// Whether an expression is a constant with this value.
-pub(crate) fn is_constant(expression: &str, value: &str) -> bool {
-    let text = match expression {
-        "true" => "t".to_owned(),
-        "false" => "f".to_owned(),
-        _ => expression
-            .strip_prefix('\'')
-            .map_or(expression.to_owned(), quoted),
-    };
-    // A column pads its values with spaces or zeros.
-    let number = |text: &str| text.parse::<f64>().ok().filter(|_| value.contains('.'));
-    !expression.is_empty()
-        && (text.trim_end() == value.trim_end()
-            || number(&text).is_some_and(|own| Some(own) == number(value)))
 }
 
 fn is_function(expression: &str) -> bool {

@@ -9,8 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::column_history::ColumnHistory;
+use super::digests::TableDigests;
 use super::position::{SourceOffset, WalIdentity};
+use super::upgrade;
 use crate::cdc::filters::digest;
 
 /// The state of a slot.
@@ -18,10 +19,47 @@ use crate::cdc::filters::digest;
 pub(crate) enum SlotState {
     /// It does not exist.
     Missing,
-    /// PostgreSQL has deleted the log that the slot needs.
-    Lost,
+    /// PostgreSQL has invalidated it.
+    Lost(SlotLoss),
     /// It has the changes from this position on.
     Ready(u64),
+}
+
+/// Why PostgreSQL has invalidated a slot. It tells that from version 17 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SlotLoss {
+    WalRemoved,
+    RowsRemoved,
+    WalLevel,
+    IdleTimeout,
+    Unknown,
+}
+
+impl SlotLoss {
+    /// Parses `invalidation_reason`.
+    pub(crate) fn parse(reason: &str) -> SlotLoss {
+        match reason {
+            "wal_removed" => SlotLoss::WalRemoved,
+            "rows_removed" => SlotLoss::RowsRemoved,
+            "wal_level_insufficient" => SlotLoss::WalLevel,
+            "idle_timeout" => SlotLoss::IdleTimeout,
+            _ => SlotLoss::Unknown,
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            SlotLoss::WalRemoved => "PostgreSQL has deleted what it was to keep (max_slot_wal_keep_size)",
+            SlotLoss::RowsRemoved => {
+                "the primary has deleted rows of the catalog that it needs (hot_standby_feedback)"
+            }
+            SlotLoss::WalLevel => "the wal_level of the primary was not logical",
+            SlotLoss::IdleTimeout => "it was not in use for longer than idle_replication_slot_timeout",
+            SlotLoss::Unknown => {
+                "PostgreSQL has deleted what it was to keep (max_slot_wal_keep_size; on a standby, hot_standby_feedback)"
+            }
+        }
+    }
 }
 
 /// The server's write-ahead log.
@@ -40,7 +78,7 @@ pub(crate) enum Gap {
     Diverged,
     Failover,
     SlotDropped,
-    LogDeleted,
+    SlotLost(SlotLoss),
     SlotAhead,
     PublicationDropped,
 }
@@ -59,9 +97,7 @@ impl Gap {
             }
             Gap::Failover => lost("there was a failover, and the new primary has not kept it"),
             Gap::SlotDropped => lost("it was dropped"),
-            Gap::LogDeleted => lost(
-                "PostgreSQL has deleted what it was to keep (max_slot_wal_keep_size; on a standby, hot_standby_feedback)",
-            ),
+            Gap::SlotLost(loss) => lost(loss.describe()),
             Gap::SlotAhead => {
                 lost("it was created again, advanced or read by another program, and skips changes")
             }
@@ -107,7 +143,7 @@ pub(crate) fn resume(
             position.idle_lsn = position.idle_lsn.max(lsn);
             Ok(position)
         }
-        SlotState::Lost => Err(Gap::LogDeleted),
+        SlotState::Lost(loss) => Err(Gap::SlotLost(loss)),
         _ if failed_over => Err(Gap::Failover),
         SlotState::Ready(_) => Err(Gap::SlotAhead),
         SlotState::Missing => Err(Gap::SlotDropped),
@@ -176,6 +212,19 @@ pub(crate) struct MisnamedChange {
     pub is_skipped: bool,
 }
 
+/// The digests of a table's column list and row filter in a publication; 0 for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restriction {
+    pub columns: u32,
+    pub rows: u32,
+}
+
+/// Parses a member of an offset that has JSON as text.
+pub(crate) fn nested<T: DeserializeOwned + Default>(field: &Json) -> T {
+    let parsed = field.as_str().and_then(|text| serde_json::from_str(text).ok());
+    parsed.unwrap_or_default()
+}
+
 /// A publication, by object ids. An object that is dropped and created again has another id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Publication {
@@ -198,15 +247,15 @@ pub(crate) struct Publication {
     /// The misnamed changes that no check has handled yet. The position has passed them, so a restart would not read
     /// them again.
     pub strays: Vec<MisnamedChange>,
-    /// The file of each captured table or partition, and a digest of the transactions that have last changed its columns.
-    /// Empty in the offsets of earlier releases, and if there are too many.
-    pub storage: BTreeMap<u32, (u32, u32)>,
-    /// The captured tables that a migration has rewritten since their last snapshot, or the last repair.
-    pub rewritten: BTreeSet<u32>,
-    /// The same for migrations that have renamed, replaced or filled a column, so that old rows certainly differ.
-    pub altered: BTreeSet<u32>,
-    /// Empty in the offsets of earlier releases, and if there are too many.
-    pub columns: ColumnHistory,
+    pub digests: TableDigests,
+    /// The tables whose old rows a migration may have changed, and that have had no snapshot or repair since.
+    pub outdated: BTreeSet<u32>,
+    /// The captured tables with a column list or a row filter. `None` in the offsets of earlier releases.
+    pub restrictions: Option<BTreeMap<u32, Restriction>>,
+    /// Whether it leaves truncations out.
+    pub lacks_truncations: bool,
+    /// The schema and the name of each captured table that is a partition.
+    pub partition_names: BTreeMap<u32, (String, String)>,
     /// The tables that have had a placeholder since their last snapshot or the last repair, each with a column.
     pub placeholders: BTreeMap<u32, String>,
     /// Whether every table has all its changes published from its creation.
@@ -219,33 +268,32 @@ pub(crate) struct Publication {
     pub inserts_only: BTreeSet<u32>,
     /// The tables whose updates and deletions were not published for a while, since the last repair.
     pub incomplete: BTreeSet<u32>,
-    /// The new tables without a key that were too large for their first snapshot, and have had none since.
-    pub uncopied: BTreeSet<u32>,
     /// The server's `server_version_num`; `None` in the offsets of earlier releases.
     pub version: Option<u32>,
 }
 
 impl Publication {
     pub(crate) fn from_json(offset: &Json) -> Option<Publication> {
-        fn nested<T: DeserializeOwned + Default>(field: &Json) -> T {
-            let parsed = field.as_str().and_then(|text| serde_json::from_str(text).ok());
-            parsed.unwrap_or_default()
-        }
         let number = |name: &str| {
             offset[name]
                 .as_u64()
                 .and_then(|number| u32::try_from(number).ok())
         };
         Some(Publication {
-            altered: nested(&offset["altered"]),
-            columns: nested(&offset["columns"]),
+            digests: match &offset["digests"] {
+                Json::Null => upgrade::digests(offset),
+                digests => nested(digests),
+            },
+            outdated: nested(&offset["outdated"]),
+            restrictions: nested(&offset["restrictions"]),
+            lacks_truncations: offset["lacks_truncations"] == true,
+            partition_names: nested(&offset["partition_names"]),
             placeholders: nested(&offset["placeholders"]),
             is_for_all_tables: offset["all_tables"] == true,
             inserts_id: number("inserts_id"),
             has_all_inserts: offset["all_inserts"] == true,
             inserts_only: nested(&offset["inserts_only"]),
             incomplete: nested(&offset["incomplete"]),
-            uncopied: nested(&offset["uncopied"]),
             version: number("version"),
             id: u32::try_from(offset["id"].as_u64()?).ok()?,
             tables: serde_json::from_str(offset["tables"].as_str()?).ok()?,
@@ -258,8 +306,6 @@ impl Publication {
             partitions: serde_json::from_str(offset["partitions"].as_str().unwrap_or("null")).ok()?,
             repaired_lsn: offset["lsn_mended"].as_u64().unwrap_or(0),
             strays: serde_json::from_str(offset["strays"].as_str().unwrap_or("[]")).ok()?,
-            storage: serde_json::from_str(offset["storage"].as_str().unwrap_or("{}")).ok()?,
-            rewritten: serde_json::from_str(offset["rewritten"].as_str().unwrap_or("[]")).ok()?,
         })
     }
 
@@ -275,38 +321,28 @@ impl Publication {
             "partitions": json!(self.partitions).to_string(),
             "lsn_mended": self.repaired_lsn,
             "strays": json!(self.strays).to_string(),
-            "storage": json!(self.storage).to_string(),
-            "rewritten": json!(self.rewritten).to_string(),
-            "altered": json!(self.altered).to_string(),
-            "columns": json!(self.columns).to_string(),
+            "digests": json!(self.digests).to_string(),
+            "outdated": json!(self.outdated).to_string(),
+            "restrictions": json!(self.restrictions).to_string(),
+            "lacks_truncations": self.lacks_truncations,
+            "partition_names": json!(self.partition_names).to_string(),
             "placeholders": json!(self.placeholders).to_string(),
             "all_tables": self.is_for_all_tables,
             "inserts_id": self.inserts_id,
             "all_inserts": self.has_all_inserts,
             "inserts_only": json!(self.inserts_only).to_string(),
             "incomplete": json!(self.incomplete).to_string(),
-            "uncopied": json!(self.uncopied).to_string(),
             "version": self.version,
         })
     }
 
     /// Notes the tables whose topics may differ from them, up to `before` or since.
     pub(crate) fn add_differences(&mut self, before: &Publication) {
-        self.add_rewritten(before);
-        for id in self.columns.compare(&before.columns) {
-            let parent = self
-                .partitions
-                .as_ref()
-                .and_then(|partitions| partitions.get(&id));
-            self.altered.insert(*parent.unwrap_or(&id));
-        }
-        self.altered.extend(&before.altered);
+        self.outdated.clone_from(&before.outdated);
         self.incomplete = self.listed_again(before).into_iter().collect();
         self.incomplete.extend(&before.incomplete);
         self.placeholders.clone_from(&before.placeholders);
-        self.uncopied.clone_from(&before.uncopied);
-        self.uncopied.retain(|id| self.tables.contains_key(id));
-        self.altered.retain(|id| self.tables.contains_key(id));
+        self.outdated.retain(|id| self.tables.contains_key(id));
         self.incomplete.retain(|id| self.tables.contains_key(id));
         self.placeholders.retain(|id, _| self.tables.contains_key(id));
     }
@@ -332,26 +368,6 @@ impl Publication {
             && !self.incomplete.contains(&id)
             && !self.gone.contains(&digest(name))
             && !self.has_predecessor(id, name)
-    }
-
-    /// ALTER TABLE changes both a table's file and its columns, while TRUNCATE, CLUSTER and VACUUM FULL change only the
-    /// file. A rewrite that adds a column fills it.
-    fn add_rewritten(&mut self, before: &Publication) {
-        for (id, (file, columns)) in &self.storage {
-            if before
-                .storage
-                .get(id)
-                .is_some_and(|old| old.0 != *file && old.1 != *columns)
-            {
-                let parent = self.partitions.as_ref().and_then(|partitions| partitions.get(id));
-                match self.columns.has_grown(&before.columns, *id) {
-                    true => self.altered.insert(*parent.unwrap_or(id)),
-                    false => self.rewritten.insert(*parent.unwrap_or(id)),
-                };
-            }
-        }
-        self.rewritten.extend(&before.rewritten);
-        self.rewritten.retain(|id| self.tables.contains_key(id));
     }
 
     /// The partitions that a table has got since `before`.
@@ -449,7 +465,13 @@ mod tests {
             ("a", 1, 99, SlotState::Ready(70), Ok(70)),
             ("a", 1, 99, SlotState::Ready(71), Err(Gap::SlotAhead)),
             ("a", 1, 99, SlotState::Missing, Err(Gap::SlotDropped)),
-            ("a", 1, 99, SlotState::Lost, Err(Gap::LogDeleted)),
+            (
+                "a",
+                1,
+                99,
+                SlotState::Lost(SlotLoss::IdleTimeout),
+                Err(Gap::SlotLost(SlotLoss::IdleTimeout)),
+            ),
             ("a", 1, 40, SlotState::Ready(30), Err(Gap::Diverged)),
             ("b", 1, 99, SlotState::Ready(50), Err(Gap::OtherServer)),
             ("a", 2, 65, SlotState::Ready(50), Ok(65)),
@@ -538,17 +560,20 @@ mod tests {
                 commit_lsn: 4,
                 is_skipped: true,
             }],
-            storage: [(1, (2, 3))].into(),
-            rewritten: [1].into(),
-            altered: [2].into(),
-            columns: ColumnHistory::default(),
+            digests: TableDigests {
+                labels: [(1, 2)].into(),
+                ..TableDigests::default()
+            },
+            outdated: [2].into(),
+            restrictions: Some([(1, Restriction { columns: 2, rows: 3 })].into()),
+            lacks_truncations: true,
+            partition_names: [(6, ("s".to_owned(), "t".to_owned()))].into(),
             placeholders: [(1, "body".to_owned())].into(),
             inserts_id: Some(2),
             has_all_inserts: true,
             inserts_only: [4].into(),
             is_for_all_tables: true,
             incomplete: [1].into(),
-            uncopied: [4].into(),
             version: Some(180_000),
         };
         assert_eq!(now.removed_since(&before), [2, 3].into());

@@ -6,15 +6,18 @@ use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::Record;
 use klamm_support::clock::unix_us;
 
+use super::hidden::HiddenColumns;
 use super::lookup;
 use super::mapping::Columns;
 use super::options::PostgresOptions;
 use super::pgoutput::cells;
 use super::position::XidSnapshot;
 use super::server::{self, ColumnSelection};
+use super::snapshot::BlockingSnapshot;
 use super::table::{CapturedTable, SourceInfo};
 use crate::cdc::filters::digest;
 use crate::cdc::incremental::{ChunkPlacement, ChunkQuery, ChunkView, KeyColumn};
+use crate::cdc::signal::TableSnapshot;
 use crate::jdbc::{TableId, quoted};
 use crate::postgres::{Connection, literal};
 
@@ -62,6 +65,7 @@ impl ChunkViews {
         &mut self,
         options: &PostgresOptions,
         connection: &mut Connection,
+        hidden: &mut HiddenColumns,
         named: &TableId,
     ) -> Result<Option<TableView<'_>>, ConnectError> {
         if self.barrier.is_none() {
@@ -85,20 +89,26 @@ impl ChunkViews {
             .await?
             .unwrap_or_else(|| named.quoted());
         server::check_all_rows_visible(connection, id, named).await?;
-        let columns = server::columns(connection, id, &options.publication, ColumnSelection::Sent).await?;
+        let columns = hidden
+            .columns(options, connection, id, ColumnSelection::Sent)
+            .await?;
         self.table.take_if(|(known, table)| {
             *known != columns || table.schema != named.schema || table.name != named.name
         });
         let (_, table) = match &mut self.table {
             Some(known) => known,
-            none => none.insert((
-                columns.clone(),
-                options.table(&named.schema, &named.name, columns)?,
-            )),
+            none => none.insert((columns.clone(), options.table(named, columns)?)),
         };
         let key = server::chunk_key(connection, id, table).await?;
+        if key.is_empty() {
+            // A blocking snapshot would fail the task for a missing right, which ends only the snapshot here.
+            connection
+                .run(&format!("SELECT {} FROM {from} LIMIT 0", table.column_list()))
+                .await?;
+        }
         let now_us = unix_us();
         Ok(Some(TableView {
+            id,
             table,
             from,
             key_digest: digest(&format!("{key:?}")),
@@ -113,6 +123,23 @@ impl ChunkViews {
         }))
     }
 
+    /// Begins a blocking snapshot in the last view, whose table has this object id.
+    pub(crate) async fn block(
+        &mut self,
+        options: &PostgresOptions,
+        connection: &mut Connection,
+        id: u32,
+        truncates: bool,
+    ) -> Result<BlockingSnapshot, ConnectError> {
+        let (_, table) = self.table.take().expect("a view has a table");
+        let origin = SourceInfo {
+            committed_us: unix_us(),
+            lsn: self.barrier_lsn,
+            ..SourceInfo::default()
+        };
+        BlockingSnapshot::begin(options, connection, (id, table), origin, &self.visible, truncates).await
+    }
+
     /// Checks rule 1. Later snapshots contain all that this one contains, so those transactions are forgotten.
     fn admits(&mut self, visible: &XidSnapshot) -> bool {
         self.passed.retain(|&xid| !visible.has_seen(xid, 0));
@@ -121,12 +148,26 @@ impl ChunkViews {
 }
 
 pub(crate) struct TableView<'a> {
+    pub id: u32,
     table: &'a CapturedTable,
     from: String,
     /// The quoted names of the key's columns.
     key: Vec<String>,
     key_digest: u32,
     origin: SourceInfo,
+}
+
+impl TableView<'_> {
+    /// Whether a queued snapshot has to read the table at once. Rows without a key must not come twice, so their topic has
+    /// to be empty, or to be emptied by a truncate event.
+    pub(crate) fn needs_blocking(&self, options: &PostgresOptions, queued: &TableSnapshot) -> bool {
+        let is_exact = queued.precedes_all_events() || (queued.replaces && !options.common.naming.skips("t"));
+        let has_own_query = options.common.selects.contains_key(&queued.table().plain());
+        self.key.is_empty()
+            && queued.filter.is_none()
+            && !has_own_query
+            && (is_exact || self.table.has_keys())
+    }
 }
 
 impl ChunkView for TableView<'_> {
@@ -137,6 +178,7 @@ impl ChunkView for TableView<'_> {
         };
         ChunkQuery {
             from: self.from.clone(),
+            row_filter: self.table.row_filter.clone(),
             columns: self.table.column_list(),
             key: self.key.iter().map(column).collect(),
             key_digest: self.key_digest,

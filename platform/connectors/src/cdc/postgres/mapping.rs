@@ -6,8 +6,9 @@ use klamm_connect_runtime::data::{Field, Kind, Schema, Value};
 use klamm_formats::decimal;
 
 use super::defaults;
+use crate::cdc::hiding::Hiding;
 use crate::cdc::masks::Mask;
-use crate::cdc::types::{DecimalMode, TypeMapping, geometric, semantic};
+use crate::cdc::types::{DecimalMode, TypeMapping, UnknownTypeMode, geometric, semantic};
 use crate::postgres::geometry::Shape;
 use crate::postgres::text_parser::{TextParser, declared_numeric, oid};
 
@@ -16,8 +17,10 @@ use crate::postgres::text_parser::{TextParser, declared_numeric, oid};
 pub(crate) struct Columns {
     /// The columns that its rows contain.
     pub listed: Vec<Column>,
-    /// The names of the generated columns that changes lack, whether they are listed or not.
+    /// The names of the columns that changes lack: generated ones, and those that the publication leaves out.
     pub unsent: Vec<String>,
+    /// The publication's condition for its rows.
+    pub row_filter: Option<String>,
     /// How many columns the key in the catalog has, whether they are listed or not.
     pub key_length: usize,
 }
@@ -47,7 +50,7 @@ pub(crate) struct Column {
     pub key: usize,
     /// Whether that key is only a unique index, which the user has not declared as the row identity.
     pub key_is_unique_index: bool,
-    /// Whether that key includes a generated column, which change events lack.
+    /// Whether that key includes a column that change events lack.
     pub key_is_partial: bool,
     /// Whether the server computes it from other columns.
     pub is_generated: bool,
@@ -59,7 +62,9 @@ pub(crate) struct Column {
     pub type_name: String,
     /// The expression for its default.
     pub default: Option<String>,
-    /// Whether the column include and exclude lists omit it from values. It still appears in the key.
+    /// What the settings hide of it. The next two follow from that.
+    pub hiding: Option<Hiding>,
+    /// Whether values lack it.
     pub is_excluded: bool,
     /// The mask for its values.
     pub mask: Option<Mask>,
@@ -77,9 +82,9 @@ impl Column {
 }
 
 impl TypeMapping {
-    /// A column's schema, and how to read it; `None` for types that Debezium does not support either.
-    pub(crate) fn field(&self, column: &Column) -> Option<(Arc<Schema>, TextParser)> {
-        let known = match column.item_oid {
+    /// A column's type, and how to read it; `None` for types that Debezium does not support either.
+    pub(crate) fn known_field(&self, column: &Column) -> Option<(Schema, TextParser)> {
+        match column.item_oid {
             0 => self.of_type(column.type_oid, column),
             item_oid => self.of_type(item_oid, column).map(|(items, reading)| {
                 // Debezium makes an exception for enumerations.
@@ -89,9 +94,20 @@ impl TypeMapping {
                     TextParser::Array(Box::new(reading)),
                 )
             }),
-        };
-        let (schema, reading) =
-            known.or_else(|| self.includes_unknown.then(|| self.bytes(TextParser::TextBytes)))?;
+        }
+    }
+
+    /// A column's schema, and how to read it; `None` if records lack it for its type.
+    pub(crate) fn field(&self, column: &Column) -> Option<(Arc<Schema>, TextParser)> {
+        let (schema, reading) = self.known_field(column).or_else(|| match self.unknown {
+            // A registry accepts the field beside a schema of Debezium's, which lacks it, only if it is optional.
+            UnknownTypeMode::Text => Some((
+                Schema::new(Kind::String).optional(column.key == 0),
+                TextParser::Text,
+            )),
+            UnknownTypeMode::Bytes => Some(self.bytes(TextParser::TextBytes)),
+            UnknownTypeMode::Omit => None,
+        })?;
         let is_optional = schema.optional || !column.required;
         let mut schema = schema.optional(is_optional);
         if column.item_oid == 0
@@ -308,6 +324,11 @@ mod tests {
         ] {
             assert_eq!(described(mapping(decimals), oid::NUMERIC, modifier), expected);
         }
-        assert_eq!(described(mapping(DecimalMode::Precise), 3220, -1), "nothing");
+        assert_eq!(described(mapping(DecimalMode::Precise), 3220, -1), "string -");
+        let omitting = TypeMapping {
+            unknown: UnknownTypeMode::Omit,
+            ..TypeMapping::default()
+        };
+        assert_eq!(described(omitting, 3220, -1), "nothing");
     }
 }

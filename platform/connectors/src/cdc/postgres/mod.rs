@@ -5,22 +5,26 @@
 //! read. Then the log is read from the slot on, without the transactions that the snapshot already contains. So no
 //! change is missing or read twice, even if the slot existed before. Only an interrupted snapshot repeats rows.
 //!
-//! `start` prepares the database with `server`, `publication` and `locks`. `stream` reads the log, `snapshot` and
-//! `incremental` open the views for snapshots, and `warnings` finds topics that differ from their tables. `unlogged_rows` queues
-//! snapshots for rows that the log lacks, also by `logged_columns`, and `reselect` makes up for its missing values with a `lookup` in the table.
+//! `start` prepares the database with `server`, `catalog`, `publication` and `locks`. `stream` reads the log, `snapshot` and
+//! `incremental` open the views for snapshots, and `warnings` finds topics that differ from their tables. `unlogged_rows` and
+//! `migrations` queue snapshots for rows and values that the log lacks, and `reselect` makes up for its missing large values
+//! with a `lookup` in the table. `hidden` follows the hidden columns through renames.
 //!
 //! The other modules are pure: `pgoutput` decodes messages; `mapping`, `defaults`, `placeholder` and `table` convert
-//! rows; `partitions` chooses tables; `position` is the committed state; `gap` and `column_history` find changes that
-//! are lost; `relation` corrects the catalog by the log.
+//! rows; `partitions` chooses tables; `position` is the committed state; `gap` and `digests` find changes that
+//! are lost; `relation` and `logged_columns` compare the catalog with the log.
 
-mod column_history;
+mod catalog;
 mod defaults;
+mod digests;
 mod gap;
+mod hidden;
 mod incremental;
 mod locks;
 mod logged_columns;
 mod lookup;
 mod mapping;
+mod migrations;
 mod names;
 mod options;
 mod partitions;
@@ -38,6 +42,7 @@ mod start;
 mod stream;
 mod table;
 mod unlogged_rows;
+mod upgrade;
 mod warnings;
 
 use std::time::Duration;
@@ -51,12 +56,13 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use self::gap::Publication;
+use self::hidden::HiddenColumns;
 use self::options::PostgresOptions;
 use self::position::SourceOffset;
 use self::snapshot::Snapshot;
 use self::stream::ReplicationStream;
 use self::warnings::Warnings;
-use super::signal::Signal;
+use super::signal::{self, Signal};
 use crate::postgres::{Address, Connection, Encryption, PgError};
 
 /// The shortest pause between two checks of the identities during a snapshot, each of which takes a connection.
@@ -68,6 +74,8 @@ pub(crate) struct PostgresSource {
     address: Address,
     phase: TaskPhase,
     publication: Publication,
+    /// The stream takes them over.
+    hidden: HiddenColumns,
     /// Committed with the result of the first poll.
     pending_offsets: SourceOffsets,
     /// The notices of stale rows for the first poll.
@@ -117,6 +125,16 @@ impl Source for PostgresSource {
         Signal::from_json(signal).map(drop).map_err(ConnectError::Config)
     }
 
+    async fn check_signal_names(settings: &Settings, signal: Json) -> Result<(), ConnectError> {
+        let captured = async {
+            let options = PostgresOptions::from_settings(settings)?;
+            let mut connection = Connection::open(&address(settings)?, false).await?;
+            let tables = server::tables(&mut connection, &options).await?;
+            Ok(tables.into_iter().map(|(_, table)| table).collect())
+        };
+        signal::check_names(signal, Box::pin(captured)).await
+    }
+
     async fn start(settings: &Settings, positions: SourceOffsets) -> Result<PostgresSource, ConnectError> {
         let (mut options, address) = (PostgresOptions::from_settings(settings)?, address(settings)?);
         options.keep_keys(&positions);
@@ -137,15 +155,26 @@ impl Source for PostgresSource {
             ConnectError::Config(problem) if tables.is_empty() => ConnectError::Unavailable(problem),
             error => error,
         };
-        let start = start::prepare(settings, &options, &address, &mut connection, &tables, &positions).await;
+        let start = Box::pin(start::prepare(
+            settings,
+            &options,
+            &address,
+            &mut connection,
+            &tables,
+            &positions,
+        ))
+        .await;
         let start = start.map_err(until_first_table)?;
-        let first_warnings = warnings::find(&options, &mut connection, &start.publication, &tables).await?;
+        let mut first_warnings =
+            warnings::find(&options, &mut connection, &start.publication, &tables).await?;
+        first_warnings.others.extend(start.warnings);
         let mut source = PostgresSource {
             identities_due: Instant::now() + options.status_interval,
             options,
             address,
             phase: TaskPhase::Done,
             publication: start.publication,
+            hidden: start.hidden,
             pending_offsets: start.pending_offsets,
             notices: start.notices,
             warnings: first_warnings.all().collect(),
@@ -159,10 +188,12 @@ impl Source for PostgresSource {
                 connection,
                 &tables,
                 &source.publication,
+                &mut source.hidden,
                 start.position,
             )
             .await
             .map_err(until_first_table)?;
+            source.hidden.store(&source.options, &mut source.pending_offsets);
             source.phase = TaskPhase::Tables(Box::new(snapshot));
         }
         Ok(source)
@@ -226,13 +257,13 @@ impl Source for PostgresSource {
     }
 
     fn signal_topic(&self) -> Option<(&str, &str)> {
-        // During the snapshot, signals wait in their topic.
+        // During a snapshot, signals wait in their topic.
         let topic = self
             .options
             .common
             .signal_topic
             .as_deref()
-            .filter(|_| matches!(self.phase, TaskPhase::Log(_)));
+            .filter(|_| matches!(&self.phase, TaskPhase::Log(stream) if !stream.is_blocked()));
         Some((topic?, &self.options.common.naming.prefix))
     }
 
@@ -283,6 +314,7 @@ impl PostgresSource {
                     &self.address,
                     catalog,
                     &self.publication,
+                    std::mem::take(&mut self.hidden),
                     position,
                     warnings,
                 );

@@ -30,7 +30,7 @@ pub(crate) struct PostgresOptions {
     pub is_filtered: bool,
     /// `publication.autocreate.mode=all_tables`.
     pub is_for_all_tables: bool,
-    /// `post.processors`.
+    /// `post.processors`, or the default one.
     pub processors: Vec<ReselectOptions>,
     /// With `snapshot.locking.mode=shared`: how long the snapshot waits for its locks.
     pub lock_timeout: Option<Duration>,
@@ -91,38 +91,34 @@ impl PostgresOptions {
     }
 
     /// A table with its schemas, under the settings for keys and columns.
-    pub(crate) fn table(
-        &self,
-        schema: &str,
-        name: &str,
-        columns: Columns,
-    ) -> Result<CapturedTable, ConnectError> {
-        let whole = |column: &str| format!("{schema}.{name}.{column}");
+    pub(crate) fn table(&self, table: &TableId, columns: Columns) -> Result<CapturedTable, ConnectError> {
+        let whole = |column: &str| format!("{}.{column}", table.plain());
         let place = |column: &str| self.common.key_position(&whole(column));
-        if self.common.streams_changes
-            && let Some(column) = columns.unsent.iter().find(|column| place(column).is_some())
-        {
+        if let Some(column) = columns.unsent.iter().find(|column| place(column).is_some()) {
             // Changes would have other keys than snapshotted rows, and different rows perhaps the same.
             return Err(ConnectError::Config(format!(
-                "message.key.columns: {} is generated, and changes come without it. Name the columns that it is \
-                 computed from",
+                "message.key.columns: {} is generated or not in the publication, and changes come without it. Name \
+                 other columns",
                 whole(column)
             )));
         }
-        let mut columns = columns.listed;
-        let declared = columns.iter().map(|column| ColumnInfo {
+        let declared = columns.listed.iter().map(|column| ColumnInfo {
             name: &column.name,
             key: column.key,
             key_is_unique_index: column.key_is_unique_index,
             key_is_partial: column.key_is_partial,
-            is_generated: column.is_generated,
+            hiding: column.hiding.as_ref(),
         });
-        let roles = self.common.roles(schema, name, &declared.collect::<Vec<_>>());
-        for (column, role) in columns.iter_mut().zip(roles) {
+        let roles = self.common.roles(table, &declared.collect::<Vec<_>>())?;
+        let mut listed = columns.listed;
+        for (column, role) in listed.iter_mut().zip(roles) {
             (column.key, column.is_excluded, column.mask) = (role.key, role.is_excluded, role.mask);
             column.key_is_unique_index = role.key_is_unique_index;
         }
-        CapturedTable::new(&self.database, schema, name, columns)
+        let mut captured = CapturedTable::new(&self.database, &table.schema, &table.name, listed)?;
+        captured.is_restricted |= !columns.unsent.is_empty() || columns.row_filter.is_some();
+        captured.row_filter = columns.row_filter;
+        Ok(captured)
     }
 
     /// Whether the snapshot reads all rows of a table.

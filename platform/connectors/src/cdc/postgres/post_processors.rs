@@ -65,7 +65,7 @@ pub(crate) struct ReselectOptions {
 }
 
 impl ReselectOptions {
-    /// The processors of a connector.
+    /// The processors of a connector. Without any, it reads each large value that a change lacks.
     ///
     /// # Errors
     /// [`ConnectError::Config`] for an invalid setting.
@@ -85,6 +85,16 @@ impl ReselectOptions {
                 fails: settings
                     .text("reselect.error.handling.mode")
                     .eq_ignore_ascii_case("fail"),
+            });
+        }
+        if all.is_empty() {
+            all.push(ReselectOptions {
+                included: Vec::new().into(),
+                excluded: Vec::new().into(),
+                unavailable_values: true,
+                null_values: false,
+                uses_event_key: false,
+                fails: false,
             });
         }
         Ok(all)
@@ -192,7 +202,7 @@ mod tests {
     fn another_class_and_an_invalid_value_are_refused() {
         let other = config("p.", &[("type", "com.example.Own")]);
         assert!(review(&other)[0].refuses());
-        assert!(ReselectOptions::from_config(&other).unwrap().is_empty());
+        assert!(!ReselectOptions::from_config(&other).unwrap()[0].null_values);
         let invalid = config("p.", &[("type", CLASS), ("reselect.error.handling.mode", "skip")]);
         let error = ReselectOptions::from_config(&invalid).unwrap_err().to_string();
         assert!(error.contains("one of warn, fail"), "{error}");

@@ -354,6 +354,15 @@ impl TableMove {
             None if current.has_all_inserts => None,
             None if has_fault => is_pair.then_some(TableMove::IntoInserts),
             None => Some(TableMove::IntoMain),
+            // The other publication would lack its column list and row filter.
+            Some(_)
+                if current
+                    .restrictions
+                    .as_ref()
+                    .is_some_and(|all| all.contains_key(&id)) =>
+            {
+                None
+            }
             Some(_) if is_only_inserted && has_fault => None,
             Some(_) if is_only_inserted && current.has_all_inserts => Some(TableMove::IntoMain),
             Some(_) if is_only_inserted => Some(TableMove::InsertsToMain),

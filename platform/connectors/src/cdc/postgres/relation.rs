@@ -91,7 +91,8 @@ pub(crate) fn widen(columns: &mut Columns, present: &Columns, row: &Row) {
     }
 }
 
-fn unknown_labels(column: &Column, cell: &Cell) -> Vec<String> {
+/// The labels in a value that the column's schema lacks.
+pub(crate) fn unknown_labels(column: &Column, cell: &Cell) -> Vec<String> {
     let Cell::Text(text) = cell else { return Vec::new() };
     let is_unknown = |label: &str| !label.is_empty() && column.labels.iter().all(|known| known != label);
     if column.item_oid == 0 {

@@ -1,23 +1,45 @@
-//! Debezium's `ReselectColumnsPostProcessor`: reads the values that a change lacks from its table.
+//! Reads the values that a change lacks from its table, as Debezium's `ReselectColumnsPostProcessor` does.
 //!
 //! The table has the row as it is now. If a later update has given it another key, the row is not found. Its record then
-//! waits until the end of the poll, and gets the values that are found for that update.
+//! waits until the end of the poll, and gets the values that are found for that update. If the row was deleted, the record
+//! keeps its placeholder, and a header tells the sinks that a later record makes it void.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::data::Record;
+use klamm_connect_runtime::data::{Data, Record};
+use klamm_protocol::Str;
 
-use super::lookup::{self, PresentColumn};
+use super::logged_columns::{PresentColumn, present_columns};
 use super::mapping::Columns;
+use super::options::PostgresOptions;
 use super::pgoutput::{Cell, Message, OldRow, Relation, RelationColumn, Row};
 use super::position::XidSnapshot;
-use super::post_processors::ReselectOptions;
 use super::table::CapturedTable;
+use super::{catalog, lookup, server};
 use crate::cdc::envelope;
 use crate::jdbc::quoted;
-use crate::postgres::Connection;
+use crate::postgres::{Connection, literal};
+
+const SUPERSEDED: &str = "__klamm.superseded";
+
+/// Why the values of a row were not read.
+enum LookupFailure {
+    /// The row or its table has changed since, and a later record or a snapshot replaces this one.
+    Superseded(&'static str),
+    Other(String),
+}
+
+impl LookupFailure {
+    fn describe(&self, table: &CapturedTable) -> String {
+        let reason = match self {
+            LookupFailure::Superseded(reason) => *reason,
+            LookupFailure::Other(reason) => reason,
+        };
+        format!("a row of {} cannot be read again: {reason}", table.id().plain())
+    }
+}
 
 /// How the rows of a table are read again. All numbers are indexes of columns.
 #[derive(Default)]
@@ -28,6 +50,10 @@ struct TablePlan {
     logged: Vec<RelationColumn>,
     key: Vec<usize>,
     fails: bool,
+    publication: String,
+    /// With either, a missing row does not prove that its topic gets a deletion.
+    skips_deletions: bool,
+    hides_rows: bool,
     /// See [`lookup::own_rows`].
     from: Option<String>,
     /// The columns as of when `from` was looked up.
@@ -36,7 +62,7 @@ struct TablePlan {
 
 impl TablePlan {
     fn new(
-        processors: &[ReselectOptions],
+        options: &PostgresOptions,
         table: &CapturedTable,
         relation: &Relation,
         columns: &Columns,
@@ -44,9 +70,11 @@ impl TablePlan {
         let mut plan = TablePlan {
             logged: relation.columns.clone(),
             key: Vec::from_iter(columns.key().map(|(_, at)| at)),
+            publication: options.publication.clone(),
+            skips_deletions: options.common.naming.skips("d"),
             ..TablePlan::default()
         };
-        for processor in processors {
+        for processor in &options.processors {
             let is_selected =
                 |at: &usize| processor.selects(&format!("{}:{}", table.id().plain(), plan.logged[*at].name));
             let selected = Vec::from_iter(table.shown_columns().filter(is_selected));
@@ -91,6 +119,7 @@ struct IncompleteRecord {
     condition: Option<String>,
     /// The first column that has a placeholder.
     column: String,
+    is_superseded: bool,
     /// The error that ends the task, unless a later change completes the record.
     fatal: Option<String>,
 }
@@ -101,7 +130,7 @@ pub(crate) struct Reselection {
     plans: BTreeMap<u32, TablePlan>,
     visible: XidSnapshot,
     /// Why the current change could not be completed.
-    failure: Option<String>,
+    failure: Option<LookupFailure>,
     /// The records whose row was not found.
     incomplete: Vec<IncompleteRecord>,
     /// The tables that have had a placeholder in this poll, each with a column.
@@ -114,16 +143,13 @@ impl Reselection {
     /// Call when a table has got another form.
     pub(crate) fn set_table(
         &mut self,
-        processors: &[ReselectOptions],
+        options: &PostgresOptions,
         table: &CapturedTable,
         relation: &Relation,
         columns: &Columns,
     ) {
-        if processors.is_empty() {
-            return;
-        }
         let id = relation.id;
-        let plan = TablePlan::new(processors, table, relation, columns);
+        let plan = TablePlan::new(options, table, relation, columns);
         if self
             .plans
             .get(&id)
@@ -171,18 +197,19 @@ impl Reselection {
         // Before that, the table may have an older value, which no later change would correct.
         lookup::await_visible(connection, &mut self.visible, xid).await?;
         let is_cached = plan.from.is_some();
-        let mut found = select(connection, id, plan, &missing, row).await?;
+        let mut found = select(connection, id, table, plan, &missing, row).await?;
         if found.is_err() && is_cached && plan.from.is_none() {
-            found = select(connection, id, plan, &missing, row).await?;
+            found = select(connection, id, table, plan, &missing, row).await?;
         }
-        let reason = match found {
+        let failure = match found {
             Ok(found) => {
                 let mut is_complete = true;
                 for (at, cell) in missing.iter().zip(found) {
                     if let Cell::Text(text) = &cell {
                         self.bytes += text.len();
                     }
-                    match table.can_hold(*at, &cell) {
+                    // For null, the stream makes the field optional.
+                    match cell == Cell::Null || table.can_hold(*at, &cell) {
                         true => row[*at] = cell,
                         false => is_complete = false,
                     }
@@ -190,15 +217,14 @@ impl Reselection {
                 if is_complete {
                     return Ok(());
                 }
-                "a migration has changed its columns".to_owned()
+                LookupFailure::Superseded("a migration has changed its columns")
             }
-            Err(reason) => reason,
+            Err(failure) => failure,
         };
-        let failure = format!("a row of {} cannot be read again: {reason}", table.id().plain());
         if missing.iter().any(|at| row[*at] == Cell::Unchanged) {
             self.failure = Some(failure);
         } else if plan.fails {
-            return Err(fatal(&failure));
+            return Err(fatal(&failure.describe(table)));
         }
         Ok(())
     }
@@ -230,13 +256,21 @@ impl Reselection {
         match self.failure.take().zip(self.plans.get(&id)) {
             None => drop(self.placeholders.entry(id).or_insert_with(|| column.to_owned())),
             Some((failure, plan)) => {
+                let is_superseded = matches!(failure, LookupFailure::Superseded(_));
+                let failure = failure.describe(table);
                 tracing::debug!("{failure}");
+                if let Some(record) = records.last_mut().filter(|_| is_superseded) {
+                    record
+                        .headers
+                        .push((Str::from_static(SUPERSEDED), Data::default()));
+                }
                 self.incomplete.push(IncompleteRecord {
                     table: id,
                     index: records.len() - 1,
                     row: row.clone(),
                     condition: plan.condition(row),
                     column: column.to_owned(),
+                    is_superseded,
                     fatal: plan.fails.then_some(failure),
                 });
             }
@@ -279,6 +313,10 @@ impl Reselection {
                 .all(|at| earlier.row[*at] != Cell::Unchanged)
             {
                 table.replace_row(&mut records[earlier.index], &earlier.row)?;
+                records[earlier.index]
+                    .headers
+                    .retain(|(name, _)| &**name != SUPERSEDED);
+                earlier.is_superseded = false;
                 (earlier.condition, earlier.fatal) = (None, None);
                 earlier.column = table
                     .first_unavailable(&earlier.row)
@@ -314,7 +352,9 @@ impl Reselection {
             if let Some(failure) = record.fatal {
                 return Err(fatal(&failure));
             }
-            self.placeholders.entry(record.table).or_insert(record.column);
+            if !record.is_superseded {
+                self.placeholders.entry(record.table).or_insert(record.column);
+            }
         }
         Ok(std::mem::take(&mut self.placeholders))
     }
@@ -331,24 +371,30 @@ fn fatal(failure: &str) -> ConnectError {
 async fn select(
     connection: &mut Connection,
     id: u32,
+    table: &CapturedTable,
     plan: &mut TablePlan,
     missing: &[usize],
     row: &Row,
-) -> Result<Result<Row, String>, ConnectError> {
+) -> Result<Result<Row, LookupFailure>, ConnectError> {
+    let other = |reason: &str| Err(LookupFailure::Other(reason.to_owned()));
     if plan.from.is_none() {
         plan.from = lookup::own_rows(connection, id).await?;
-        plan.present = lookup::present_columns(connection, id, &plan.logged).await?;
+        let columns = catalog::columns(connection, &plan.publication, &[id])
+            .await?
+            .remove(&id);
+        plan.present = present_columns(&plan.logged, &columns.unwrap_or_default());
+        plan.hides_rows = server::hides_rows(connection, id).await?;
     }
     let Some(from) = &plan.from else {
-        return Ok(Err("the table was dropped".to_owned()));
+        return Ok(Err(LookupFailure::Superseded("the table was dropped")));
     };
     let name = |at: usize| match &plan.present[at] {
-        PresentColumn::Named(name) => Some(name.as_str()),
+        PresentColumn::Live { name, .. } => Some(name.as_str()),
         _ => None,
     };
     let key: Option<Vec<_>> = plan.key.iter().map(|at| Some((name(*at)?, *at))).collect();
     let Some(condition) = key.and_then(|key| lookup::condition(key.into_iter(), row)) else {
-        return Ok(Err("a column of its key is gone".to_owned()));
+        return Ok(other("a column of its key is gone"));
     };
     let columns = missing
         .iter()
@@ -358,20 +404,40 @@ async fn select(
         PresentColumn::Unknown => row[*at].clone(),
         _ => value.map_or(Cell::Null, Cell::Text),
     };
+    // A hidden column may have taken the name of one that is read.
+    let mut keeps_names = "true".to_owned();
+    for at in missing.iter().filter(|_| table.is_restricted) {
+        if let PresentColumn::Live { name, number } = &plan.present[*at] {
+            keeps_names += &format!(
+                " AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = {id} AND attnum = {number} AND attname = {})",
+                literal(name)
+            );
+        }
+    }
     let query = format!(
-        "{}SELECT {columns} FROM {from} WHERE {condition} LIMIT 2",
-        lookup::SETTINGS
+        "{}SELECT {columns}, {keeps_names} FROM {from} WHERE {condition} AND ({}) LIMIT 2",
+        lookup::SETTINGS,
+        table.row_filter.as_deref().unwrap_or("true")
     );
     Ok(match connection.rows(&query).await {
         Ok(rows) => match &rows[..] {
+            [found] if found.text(missing.len()) != "t" => {
+                plan.from = None;
+                other("a migration has renamed its columns")
+            }
             [found] => Ok(missing.iter().zip(found.values()).map(cell).collect()),
-            [] => Err("no row has its key any more".to_owned()),
-            _ => Err("several rows have its key".to_owned()),
+            [] if plan.skips_deletions || plan.hides_rows => other("no row with its key is found"),
+            [] => Err(LookupFailure::Superseded("no row has its key any more")),
+            _ => other("several rows have its key"),
         },
         Err(error) if error.is_passing() || error.code().is_none() => return Err(error.into()),
         Err(error) => {
             plan.from = None;
-            Err(error.to_string())
+            // The server's message may quote the key.
+            other(&match error.code().filter(|_| table.is_restricted) {
+                Some(code) => format!("the query has failed with the code {code}"),
+                None => error.to_string(),
+            })
         }
     })
 }

@@ -7,9 +7,7 @@ use std::str::FromStr;
 use klamm_connect_runtime::ConnectError;
 use klamm_protocol::CollectMap;
 
-use super::column_history::{CatalogColumn, ColumnHistory};
-use super::defaults;
-use super::gap::{OTHERS_MAX, Publication, SlotState, WalHistory};
+use super::gap::{OTHERS_MAX, Publication, Restriction, SlotLoss, SlotState, WalHistory};
 use super::mapping::{Column, Columns};
 use super::options::PostgresOptions;
 use super::partitions::{self, CandidateTable};
@@ -17,6 +15,7 @@ use super::pgoutput::RelationColumn;
 use super::position::{WalIdentity, XidSnapshot};
 use super::publication::{COMMENT, inserts_name};
 use super::table::CapturedTable;
+use super::{catalog, lookup};
 use crate::cdc::filters::digest;
 use crate::cdc::session::{QueryError, Session, TextRow};
 use crate::jdbc::{TableId, quoted};
@@ -28,11 +27,8 @@ const REPLAYED: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_ls
 /// With more partitions, a publication would not fit into an offset.
 const PARTITIONS_MAX: usize = 20_000;
 
-/// With more tables and partitions, their files would not fit into an offset.
-const STORAGE_MAX: usize = 5000;
-
-/// With more columns, their names would not fit into an offset.
-const COLUMNS_MAX: usize = 40_000;
+/// With more partitions, their names would not fit into an offset.
+const PARTITION_NAMES_MAX: usize = 5000;
 
 /// The oldest supported `server_version_num`.
 const VERSION_MIN: u32 = 130_000;
@@ -117,7 +113,7 @@ pub(crate) async fn tables(
 /// Selects which columns of a table to describe.
 #[derive(Clone, Copy)]
 pub(crate) enum ColumnSelection<'a> {
-    /// As in Debezium, the initial snapshot has generated columns too.
+    /// For a snapshot that no changes follow: the generated columns too, unless the publication's list lacks them.
     All,
     /// The columns that changes contain. Only PostgreSQL 18 and newer can publish generated columns.
     Sent,
@@ -133,15 +129,23 @@ pub(crate) async fn columns(
     publication: &str,
     listing: ColumnSelection<'_>,
 ) -> Result<Columns, PgError> {
-    // By way of JSON, since PostgreSQL 13 and 14 have no `attnames`.
-    let is_sent = format!(
-        "(attgenerated = '' OR current_setting('server_version_num')::int >= 180000 AND EXISTS (\
-         SELECT FROM pg_publication_tables p WHERE pubname IN ({}, {}) AND (schemaname, tablename) = (SELECT nspname, relname \
-         FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = {table}) \
-         AND to_jsonb(p) -> 'attnames' ? attname::text))",
+    let is_listed = catalog::is_listed(publication, &[table]);
+    let names = format!(
+        "{}, {}",
         literal(publication),
         literal(&inserts_name(publication))
     );
+    // By way of JSON, since PostgreSQL 13 and 14 have no `attnames`.
+    let is_sent = format!(
+        "({is_listed} AND (attgenerated = '' OR current_setting('server_version_num')::int >= 180000 AND EXISTS (\
+         SELECT FROM pg_publication_tables p WHERE pubname IN ({names}) AND (schemaname, tablename) = (SELECT nspname, relname \
+         FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = {table}) \
+         AND to_jsonb(p) -> 'attnames' ? attname::text)))"
+    );
+    let is_sent = match listing {
+        ColumnSelection::All => format!("({is_listed})"),
+        ColumnSelection::Sent | ColumnSelection::Logged(_) => is_sent,
+    };
     let all = format!(
         "SELECT attnum, attname, atttypid, atttypmod FROM pg_attribute \
          WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped"
@@ -168,12 +172,11 @@ pub(crate) async fn columns(
                 logged.iter().enumerate().map(row).collect::<Vec<_>>().join(",")
             )
         }
-        ColumnSelection::Sent => format!("{all} AND {is_sent}"),
-        ColumnSelection::All => all,
+        ColumnSelection::Sent | ColumnSelection::All => format!("{all} AND {is_sent}"),
     };
     let rows = connection
         .rows(&format!(
-            "SELECT c.name, b.kind, CASE WHEN b.modifier = -1 THEN coalesce(e.modifier, -1) ELSE b.modifier END, \
+            "SET LOCAL jit = off; SELECT c.name, b.kind, CASE WHEN b.modifier = -1 THEN coalesce(e.modifier, -1) ELSE b.modifier END, \
              {IS_NOT_NULL} OR b.required, \
              array_position(i.columns, a.attnum), e.kind, \
              (SELECT string_agg(enumlabel, E'\\x01' ORDER BY enumsortorder) FROM pg_enum \
@@ -183,7 +186,8 @@ pub(crate) async fn columns(
              EXISTS (SELECT FROM pg_attribute WHERE attrelid = {table} AND attnum = ANY (i.columns) AND NOT {is_sent}), \
              a.attgenerated <> '', (SELECT json_agg(attname ORDER BY attnum) FROM pg_attribute \
               WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped AND NOT {is_sent}), cardinality(i.columns), \
-             scale(0::money::numeric) \
+             scale(0::money::numeric), EXISTS (SELECT FROM pg_publication_rel r WHERE prrelid = {table} \
+              AND to_jsonb(r) ->> 'prqual' IS NOT NULL) \
              FROM ({listed}) c (place, name, kind, modifier) CROSS JOIN LATERAL ({base}) b \
              LEFT JOIN pg_type t ON t.oid = b.kind AND t.typcategory = 'A' \
              LEFT JOIN LATERAL ({element}) e ON t.oid IS NOT NULL \
@@ -227,7 +231,17 @@ pub(crate) async fn columns(
     if let ColumnSelection::Logged(logged) = listing {
         unsent.retain(|name| logged.iter().all(|column| column.name != *name));
     }
+    let mut row_filter = None;
+    if rows.first().is_some_and(|row| row.text(15) == "t") {
+        let query = format!(
+            "SELECT rowfilter FROM pg_publication_tables WHERE pubname IN ({names}) AND rowfilter IS NOT NULL \
+             AND (schemaname, tablename) = (SELECT nspname, relname FROM pg_class r \
+             JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = {table})"
+        );
+        row_filter = connection.rows(&query).await?.first().map(|row| row.text(0));
+    }
     Ok(Columns {
+        row_filter,
         listed: rows.iter().map(column).collect(),
         unsent,
         key_length: rows
@@ -268,14 +282,19 @@ pub(crate) async fn check_all_rows_visible(
     id: u32,
     table: &TableId,
 ) -> Result<(), ConnectError> {
-    match number(connection, &format!("row_security_active({id}::oid)::int")).await? {
-        0_u8 => Ok(()),
-        _ => Err(ConnectError::Config(format!(
-            "row-level security hides rows of {} from database.user, so its copy would be incomplete. Run ALTER ROLE ... \
-             BYPASSRLS, or choose the rows with snapshot.select.statement.overrides",
-            table.plain()
-        ))),
+    if !hides_rows(connection, id).await? {
+        return Ok(());
     }
+    Err(ConnectError::Config(format!(
+        "row-level security hides rows of {} from database.user, so its copy would be incomplete. Run ALTER ROLE ... \
+         BYPASSRLS, or choose the rows with snapshot.select.statement.overrides",
+        table.plain()
+    )))
+}
+
+/// Whether row-level security applies to the role in a table.
+pub(crate) async fn hides_rows(connection: &mut Connection, id: u32) -> Result<bool, PgError> {
+    Ok(number::<u8>(connection, &format!("row_security_active({id}::oid)::int")).await? != 0)
 }
 
 /// Whether a table has been rewritten, emptied or replaced since the view of the open transaction was taken. It may then
@@ -293,6 +312,46 @@ pub(crate) async fn is_rewritten(
         literal(&table.quoted())
     );
     Ok(number::<u8>(connection, &differs).await? != 0)
+}
+
+/// Whether a column has got another name since the view of the open transaction was taken.
+pub(crate) async fn has_renamed_column(connection: &mut Connection, id: u32) -> Result<bool, PgError> {
+    // This function returns the current name.
+    let count = format!(
+        "count(*) FROM pg_attribute WHERE attrelid = {id} AND attnum > 0 AND NOT attisdropped \
+         AND (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3] <> attname::text"
+    );
+    Ok(number::<u32>(connection, &count).await? != 0)
+}
+
+/// Whether a captured table, or one `part` of it, has a row that is older than its file. That tells `VACUUM FULL` from
+/// `TRUNCATE`.
+pub(crate) async fn has_rows_from_before_its_file(
+    connection: &mut Connection,
+    table: u32,
+    part: u32,
+) -> Result<bool, PgError> {
+    let query = format!(
+        "SELECT xmin, coalesce(pg_get_partition_constraintdef(oid), 'true') FROM pg_class WHERE oid = {part}"
+    );
+    let Some((file, from)) = connection
+        .rows(&query)
+        .await?
+        .pop()
+        .zip(lookup::own_rows(connection, table).await?)
+    else {
+        return Ok(false);
+    };
+    let query = format!(
+        "{}SELECT 1 FROM {from} WHERE {} AND tableoid = {part} AND age(xmin) > age('{}'::xid) LIMIT 1",
+        lookup::SETTINGS,
+        file.text(1),
+        file.text(0)
+    );
+    match connection.rows(&query).await {
+        Err(error) if error.code().is_some() && !error.is_passing() => Ok(false),
+        rows => Ok(!rows?.is_empty()),
+    }
 }
 
 /// A query for the type below any number of domains.
@@ -314,8 +373,8 @@ pub(crate) async fn chunk_key(
     captured: &CapturedTable,
 ) -> Result<Vec<(String, String)>, PgError> {
     let query = format!(
-        "SELECT a.attname, a.atttypid || ' ' || a.attcollation, i.indisprimary::text FROM \
-         (SELECT k.columns, indisprimary FROM pg_index JOIN pg_class x ON x.oid = indexrelid, \
+        "SELECT a.attname, a.atttypid || ' ' || a.attcollation FROM \
+         (SELECT k.columns FROM pg_index JOIN pg_class x ON x.oid = indexrelid, \
           LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1] AS columns) k WHERE indrelid = {table} \
           AND (indisprimary OR indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL AND NOT EXISTS \
            (SELECT FROM pg_attribute a WHERE attrelid = {table} AND attnum = ANY (k.columns) AND NOT {IS_NOT_NULL})) \
@@ -324,10 +383,7 @@ pub(crate) async fn chunk_key(
          ORDER BY array_position(i.columns, a.attnum)"
     );
     let rows = connection.rows(&query).await?;
-    if rows
-        .iter()
-        .any(|row| row.text(2) != "true" && captured.hides(&row.text(0)))
-    {
+    if rows.iter().any(|row| captured.hides(&row.text(0))) {
         return Ok(Vec::new());
     }
     Ok(rows.iter().map(|row| (row.text(0), row.text(1))).collect())
@@ -457,7 +513,9 @@ pub(crate) async fn publication(
 ) -> Result<Option<Publication>, PgError> {
     let query = format!(
         "SELECT p.oid, t.relid, r.oid, p.pubname = {0}, obj_description(p.oid, 'pg_publication') = {2}, p.puballtables, \
-         p.pubupdate AND p.pubdelete FROM pg_publication p LEFT JOIN pg_get_publication_tables(p.pubname::text) t ON true \
+         p.pubupdate AND p.pubdelete, p.pubtruncate, to_jsonb(r) ->> 'prattrs', \
+         regexp_replace(to_jsonb(r) ->> 'prqual', ':(location|list_start|list_end) -?[0-9]+', '', 'g'), \
+         (SELECT relispartition FROM pg_class WHERE oid = t.relid) FROM pg_publication p LEFT JOIN pg_get_publication_tables(p.pubname::text) t ON true \
          LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = t.relid WHERE p.pubname IN ({0}, {1})",
         literal(name),
         literal(&inserts_name(name)),
@@ -511,9 +569,30 @@ pub(crate) async fn publication(
     let partitions: BTreeMap<u32, u32> = partitions
         .filter(|(_, table)| members.contains_key(table))
         .collect_map();
-    let stored: Vec<u32> = members.keys().chain(partitions.keys()).copied().collect();
-    let storage = storage(connection, &stored).await?;
-    let columns = column_history(connection, &stored).await?;
+    let member_rows = || {
+        rows.iter()
+            .chain(&inserts)
+            .filter(|row| members.contains_key(&id(row, 1)))
+    };
+    let restriction = |row: &crate::postgres::Row| {
+        let [columns, rows] = [8, 9].map(|at| {
+            Some(row.text(at))
+                .filter(|text| !text.is_empty())
+                .map_or(0, |text| digest(&text))
+        });
+        (columns != 0 || rows != 0).then(|| (id(row, 1), Restriction { columns, rows }))
+    };
+    let restrictions = Some(member_rows().filter_map(restriction).collect_map());
+    let own_partitions = BTreeSet::from_iter(
+        member_rows()
+            .filter(|row| row.text(10) == "t")
+            .map(|row| id(row, 1)),
+    );
+    let own_partitions = tables.iter().filter(|(id, _)| own_partitions.contains(id));
+    let partition_names = own_partitions
+        .take(PARTITION_NAMES_MAX)
+        .map(|(id, table)| (*id, (table.schema.clone(), table.name.clone())))
+        .collect_map();
     let version = Some(version(connection).await?);
     Ok(rows.first().map(|row| Publication {
         id: id(row, 0),
@@ -521,83 +600,16 @@ pub(crate) async fn publication(
         is_for_all_tables,
         has_all_inserts,
         inserts_only,
-        columns,
+        restrictions,
+        lacks_truncations: row.text(7) != "t",
+        partition_names,
         version,
-        storage,
         tables: members,
         names,
         others,
         partitions: (partitions.len() <= PARTITIONS_MAX).then_some(partitions),
         ..Publication::default()
     }))
-}
-
-/// See [`Publication::storage`].
-async fn storage(connection: &mut Connection, tables: &[u32]) -> Result<BTreeMap<u32, (u32, u32)>, PgError> {
-    if tables.len() > STORAGE_MAX {
-        return Ok(BTreeMap::new());
-    }
-    let query = format!(
-        "SELECT oid, relfilenode, (SELECT sum(a.xmin::text::bigint) % 4294967296 FROM pg_attribute a \
-         WHERE attrelid = c.oid AND attnum > 0) FROM pg_class c WHERE oid = ANY ({})",
-        id_array(tables)
-    );
-    let id = |row: &crate::postgres::Row, at| row.text(at).parse().unwrap_or(0);
-    let rows = connection.rows(&query).await?;
-    Ok(rows
-        .iter()
-        .map(|row| (id(row, 0), (id(row, 1), id(row, 2))))
-        .collect_map())
-}
-
-/// See [`Publication::columns`].
-async fn column_history(connection: &mut Connection, tables: &[u32]) -> Result<ColumnHistory, PgError> {
-    let mut history = ColumnHistory::default();
-    if tables.len() > STORAGE_MAX {
-        return Ok(history);
-    }
-    for column in catalog_columns(connection, tables).await? {
-        history.push(&column);
-    }
-    Ok(history)
-}
-
-/// The columns of these tables in order, with the dropped ones; none if there are too many.
-pub(crate) async fn catalog_columns(
-    connection: &mut Connection,
-    tables: &[u32],
-) -> Result<Vec<CatalogColumn>, PgError> {
-    // Without its table, `pg_get_expr` waits for no lock.
-    let query = format!(
-        "SELECT attrelid, attname, attisdropped, atthasmissing, array_to_string(attmissingval, ''), \
-         CASE WHEN atthasdef AND attgenerated = '' THEN (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef \
-          WHERE adrelid = attrelid AND adnum = attnum) END, atttypid, atttypmod, \
-         (SELECT typtype = 'e' OR typtype = 'b' AND typcategory = 'A' AND (typname <> '_numeric' OR atttypmod <> -1) \
-          FROM pg_type t WHERE t.oid = atttypid) \
-         FROM pg_attribute WHERE attnum > 0 AND attrelid = ANY ({}) ORDER BY attrelid, attnum LIMIT {}",
-        id_array(tables),
-        COLUMNS_MAX + 1
-    );
-    let rows = connection.rows(&query).await?;
-    let column = |row: &crate::postgres::Row| {
-        let is_enum_or_plain_array = row.text(8) == "t";
-        let type_oid = row.text(6).parse().unwrap_or(0);
-        let modifier = row.text(7).parse().unwrap_or(-1);
-        let is_in_schema = is_enum_or_plain_array || defaults::is_in_schema(type_oid, modifier);
-        CatalogColumn {
-            table: row.text(0).parse().unwrap_or(0),
-            type_oid,
-            modifier,
-            name: (row.text(2) != "t").then(|| row.text(1)),
-            old_value: (row.text(3) == "t").then(|| row.text(4)),
-            default: if is_in_schema { row.text(5) } else { String::new() },
-        }
-    };
-    Ok(rows
-        .iter()
-        .filter(|_| rows.len() <= COLUMNS_MAX)
-        .map(column)
-        .collect())
 }
 
 /// The condition for the rows that a table with a primary key had at its last rewrite; `None` if there was none. `SET LOGGED`
@@ -679,7 +691,8 @@ pub(crate) async fn find_slot(connection: &mut Connection, name: &str) -> Result
     let rows = connection
         .rows(&format!(
             "SELECT plugin, database = current_database(), active_pid, wal_status, \
-             confirmed_flush_lsn - '0/0'::pg_lsn, to_jsonb(s) ->> 'two_phase' FROM pg_replication_slots s WHERE slot_name = {}",
+             confirmed_flush_lsn - '0/0'::pg_lsn, to_jsonb(s) ->> 'two_phase', \
+             to_jsonb(s) ->> 'invalidation_reason' FROM pg_replication_slots s WHERE slot_name = {}",
             literal(name)
         ))
         .await?;
@@ -705,7 +718,7 @@ pub(crate) async fn find_slot(connection: &mut Connection, name: &str) -> Result
         )));
     }
     Ok(if row.text(3) == "lost" {
-        SlotState::Lost
+        SlotState::Lost(SlotLoss::parse(&row.text(6)))
     } else {
         SlotState::Ready(row.text(4).parse().unwrap_or(0))
     })

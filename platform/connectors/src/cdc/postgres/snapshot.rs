@@ -1,4 +1,5 @@
 //! PostgreSQL's part of the [initial snapshot](crate::cdc::snapshot): a consistent view, and its position in the log.
+//! A blocking snapshot reads one table that has no key for chunks in the same way, while the stream waits.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,16 +11,18 @@ use klamm_support::clock::unix_us;
 use tokio::time::{Instant, sleep};
 
 use super::gap::Publication;
+use super::hidden::HiddenColumns;
 use super::lookup;
 use super::options::PostgresOptions;
 use super::pgoutput::cells;
-use super::position::SourceOffset;
+use super::position::{SourceOffset, XidSnapshot};
 use super::server::{self, ColumnSelection};
 use super::table::{CapturedTable, SourceInfo};
 use crate::cdc::keyless::ViewPosition;
 use crate::cdc::session::TextRow;
-use crate::cdc::snapshot::{self, OpenedTable, SnapshotReader};
-use crate::jdbc::TableId;
+use crate::cdc::signal::IncrementalProgress;
+use crate::cdc::snapshot::{self, FinishedTables, OpenedTable, SnapshotReader};
+use crate::jdbc::{TableId, quoted};
 use crate::postgres::Connection;
 
 /// The server's time limits that would end a snapshot, as far as its version has them. The transaction is idle while the
@@ -45,6 +48,7 @@ impl Snapshot {
         mut connection: Connection,
         tables: &[(u32, TableId)],
         publication: &Publication,
+        hidden: &mut HiddenColumns,
         mut position: SourceOffset,
     ) -> Result<Snapshot, ConnectError> {
         options
@@ -56,9 +60,7 @@ impl Snapshot {
         // In a transaction of its own: one with an id that lasts as long as the snapshot would hold up new slots.
         let xid = server::next_xid(&mut connection).await?;
         let mut begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned();
-        for row in connection.rows(TIMEOUTS).await? {
-            begin += &format!("; SET LOCAL {} = 0", row.text(0));
-        }
+        begin += &without_timeouts(&mut connection).await?;
         let copied = tables
             .iter()
             .filter(|(_, table)| options.common.is_in_snapshot(table));
@@ -74,6 +76,7 @@ impl Snapshot {
         let visible = server::begin_view(&mut connection, &begin).await?;
         // Creating the slot may have taken long. The log leaves out all that this view has, also in newer tables.
         let mut present = server::tables(&mut connection, options).await?;
+        hidden.review(options, &mut connection, &present).await?;
         if publication.has_all_inserts && present != tables {
             // The stream would skip a new table's inserts as copied.
             return Err(super::start::tables_changed_error());
@@ -88,17 +91,22 @@ impl Snapshot {
                 publication.tables.contains_key(id) && !position.progress.awaits_first_snapshot(table)
             });
         }
+        // A value that changes lack would become stale in every copy.
+        let selection = if options.common.streams_changes {
+            ColumnSelection::Sent
+        } else {
+            ColumnSelection::All
+        };
         let mut waiting = VecDeque::new();
         for (id, table) in present
             .into_iter()
             .filter(|(_, table)| options.common.is_in_snapshot(table))
         {
-            let columns =
-                server::columns(&mut connection, id, &options.publication, ColumnSelection::All).await?;
+            let columns = hidden.columns(options, &mut connection, id, selection).await?;
             if !options.common.selects.contains_key(&table.plain()) {
                 server::check_all_rows_visible(&mut connection, id, &table).await?;
             }
-            let described = options.table(&table.schema, &table.name, columns)?;
+            let described = options.table(&table, columns)?;
             waiting.push_back((table, (id, described)));
         }
         let origin = SourceInfo {
@@ -117,7 +125,10 @@ impl Snapshot {
             connection,
             copy: snapshot::Snapshot::new(
                 &options.common,
-                TableReader { origin },
+                TableReader {
+                    origin,
+                    truncates: false,
+                },
                 waiting,
                 position.finished,
                 view_position,
@@ -150,6 +161,65 @@ impl Snapshot {
     }
 }
 
+/// The statements that lift those limits for a transaction, each after a semicolon.
+async fn without_timeouts(connection: &mut Connection) -> Result<String, ConnectError> {
+    let rows = connection.rows(TIMEOUTS).await?;
+    Ok(rows
+        .iter()
+        .map(|row| format!("; SET LOCAL {} = 0", row.text(0)))
+        .collect())
+}
+
+/// The snapshot of one table, in the open transaction of a chunk. It stays first in the queue of snapshots until it has ended.
+pub(crate) struct BlockingSnapshot(snapshot::Snapshot<TableReader>);
+
+impl BlockingSnapshot {
+    /// `visible` has the transactions of the view. With `truncates`, a truncate event precedes the rows.
+    pub(crate) async fn begin(
+        options: &PostgresOptions,
+        connection: &mut Connection,
+        (id, table): (u32, CapturedTable),
+        origin: SourceInfo,
+        visible: &XidSnapshot,
+        truncates: bool,
+    ) -> Result<BlockingSnapshot, ConnectError> {
+        let name = table.id();
+        tracing::info!(
+            "{} has no key for chunks, so changes wait for the end of its snapshot",
+            name.plain()
+        );
+        let settings = without_timeouts(connection).await?;
+        connection.run(&format!("SELECT 1{settings}")).await?;
+        Ok(BlockingSnapshot(snapshot::Snapshot::new(
+            &options.common,
+            TableReader { origin, truncates },
+            [(name, (id, table))].into(),
+            FinishedTables::default(),
+            ViewPosition::Later(Some(visible.to_stored())),
+        )))
+    }
+
+    /// The next rows, and whether they are the last.
+    pub(crate) async fn poll(
+        &mut self,
+        options: &PostgresOptions,
+        connection: &mut Connection,
+        position: &mut SourceOffset,
+    ) -> Result<(Vec<Record>, bool), ConnectError> {
+        self.0.tables.origin.now_us = unix_us();
+        // The table was locked before the view was taken, so no migration postpones it.
+        let postponed = &mut IncrementalProgress::default();
+        let (records, is_done) = self
+            .0
+            .poll(options, connection, postponed, &mut position.keyless)
+            .await?;
+        if is_done {
+            position.progress.advance(None);
+        }
+        Ok((records, is_done))
+    }
+}
+
 /// The `lsn` for the rows of a snapshot whose view is opened next. It is below each change that the view will lack. If the
 /// present writers end soon, it is also above each change that the topics have already.
 async fn rows_lsn(
@@ -174,6 +244,8 @@ async fn rows_lsn(
 
 struct TableReader {
     origin: SourceInfo,
+    /// Whether a truncate event precedes the rows.
+    truncates: bool,
 }
 
 impl SnapshotReader for TableReader {
@@ -195,21 +267,37 @@ impl SnapshotReader for TableReader {
         connection: &mut Connection,
         name: &TableId,
         (id, table): (u32, CapturedTable),
-        _: &mut Vec<Record>,
+        records: &mut Vec<Record>,
     ) -> Result<OpenedTable<CapturedTable>, ConnectError> {
         let from = lookup::own_rows(connection, id)
             .await?
             .unwrap_or_else(|| name.quoted());
-        let query = format!("SELECT {} FROM {from}", table.column_list());
+        let row_filter = table.row_filter.as_deref().unwrap_or("true");
+        let query = format!("SELECT {} FROM {from} WHERE {row_filter}", table.column_list());
         let has_own = options.common.selects.contains_key(&name.plain());
         if (!has_own && !lock(connection, &query).await?)
             || server::is_rewritten(connection, id, name).await?
+            // A hidden column may have taken the name of another.
+            || (table.is_restricted && server::has_renamed_column(connection, id).await?)
         {
             let has_key = !server::chunk_key(connection, id, &table).await?.is_empty();
             return Ok(OpenedTable::Migrated { has_key });
         }
+        records.extend(self.truncates.then(|| table.truncate(&self.origin)));
         let columns = table.selected();
         Ok(OpenedTable::Readable(table, query, columns))
+    }
+
+    fn restricted(table: &CapturedTable, query: &str) -> String {
+        let Some(row_filter) = &table.row_filter else {
+            return query.to_owned();
+        };
+        // The line break ends a comment in the query.
+        let query = query.trim_end().trim_end_matches(';');
+        format!(
+            "SELECT * FROM ({query}\n) AS {} WHERE {row_filter}",
+            quoted(&table.name)
+        )
     }
 
     async fn close(&self, _: &mut Connection) -> Result<(), ConnectError> {

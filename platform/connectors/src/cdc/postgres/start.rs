@@ -12,10 +12,13 @@ use klamm_connect_runtime::topic_warnings::{
 use serde_json::Value as Json;
 
 use super::gap::{self, Gap, MisnamedChange, Publication, SlotState};
+use super::hidden::HiddenColumns;
 use super::locks::{self, Outcome};
+use super::migrations::Migrations;
 use super::options::PostgresOptions;
 use super::position::SourceOffset;
-use super::{publication, server, unlogged_rows};
+use super::{publication, server, unlogged_rows, upgrade};
+use crate::cdc::filters::digest;
 use crate::cdc::signal::IncrementalProgress;
 use crate::cdc::snapshot::FinishedTables;
 use crate::jdbc::TableId;
@@ -27,6 +30,9 @@ pub(crate) struct StartState {
     /// Whether the position continues a committed one.
     pub is_resumed: bool,
     pub publication: Publication,
+    pub hidden: HiddenColumns,
+    /// The warnings about hidden columns.
+    pub warnings: Vec<String>,
     /// To be committed with the first position: the publication, and the removal of the signals.
     pub pending_offsets: SourceOffsets,
     /// The notices of stale rows that precede the first records.
@@ -49,7 +55,9 @@ pub(crate) async fn prepare(
     for (partition, _) in positions.signals() {
         pending_offsets.set(partition.clone(), Json::Null);
     }
+    let mut hidden = HiddenColumns::load(options, positions);
     if !options.common.streams_changes {
+        let warnings = hidden.review(options, connection, tables).await?;
         for _ in positions.signals() {
             tracing::error!("a signal is ignored: snapshot.mode is initial_only");
         }
@@ -63,6 +71,8 @@ pub(crate) async fn prepare(
             },
             is_resumed,
             publication: Publication::default(),
+            hidden,
+            warnings,
             pending_offsets,
             notices: Vec::new(),
         });
@@ -91,11 +101,19 @@ pub(crate) async fn prepare(
     if let Some(resumed) = &resumed {
         check_gap(options, resumed, is_repair_requested)?;
     }
+    if matches!(resumed, Some(Err(Gap::OtherServer))) {
+        hidden.forget_ids();
+    }
+    let warnings = hidden.review(options, connection, tables).await?;
+    hidden.store(options, &mut pending_offsets);
+    if let Some(before) = &before {
+        check_restrictions(options, before, current.as_ref(), tables)?;
+    }
     // Drop the old slot first, so that after a crash at any later step the next task still finds a gap. A connector
     // that has only taken a snapshot has no old slot: a slot of that name belongs to another client, and may have all
     // changes.
     let has_failed = matches!(resumed, Some(Err(gap)) if gap != Gap::NoSlot);
-    let is_useless = slot == SlotState::Lost || (slot != SlotState::Missing && has_failed);
+    let is_useless = matches!(slot, SlotState::Lost(_)) || (slot != SlotState::Missing && has_failed);
     if is_useless {
         server::drop_slot(connection, &options.slot).await?;
     }
@@ -125,6 +143,11 @@ pub(crate) async fn prepare(
     let notice = |table| options.common.naming.stale_rows(table, MISSED_CHANGES);
     let mut notices = Vec::from_iter(with_gap.into_iter().map(notice));
     let copies_always = settings.text("snapshot.mode").eq_ignore_ascii_case("always");
+    let keeps_rows = resumed.as_ref().is_some_and(|resumed| {
+        resumed
+            .as_ref()
+            .is_ok_and(|(position, _)| position.in_snapshot || !copies_always)
+    });
     let (mut position, is_resumed) = match resumed {
         Some(Ok((mut position, removed))) if position.in_snapshot && options.common.has_snapshot => {
             // A finished table may have gained rows that are not in the log, such as those of an attached partition.
@@ -216,6 +239,34 @@ pub(crate) async fn prepare(
         publication.note_gone(before);
         notices.extend(find_stale_rows(options, before, &publication, tables));
     }
+    // A whole snapshot has the present values of all rows.
+    let none = Publication::default();
+    let earlier = before.as_ref().filter(|_| keeps_rows).unwrap_or(&none);
+    let mut migrations = Migrations::find(options, connection, earlier, &mut publication, tables).await?;
+    if let Some(offset) = positions.get(&options.publication_partition()) {
+        upgrade::add_migrations(
+            options,
+            connection,
+            offset,
+            &publication,
+            tables,
+            is_repair_requested,
+            &mut migrations,
+        )
+        .await?;
+    }
+    if keeps_rows {
+        let progress = &mut position.progress;
+        let queued = migrations.queue_snapshots(
+            options,
+            connection,
+            &mut hidden,
+            &mut publication,
+            tables,
+            progress,
+        );
+        notices.extend(queued.await?);
+    }
     apply(options, positions, tables, &mut position.progress).await;
     clear_copied(&mut publication, tables, &position.progress);
     pending_offsets.set(options.publication_partition(), publication.to_json());
@@ -223,6 +274,8 @@ pub(crate) async fn prepare(
         position,
         is_resumed,
         publication,
+        hidden,
+        warnings,
         pending_offsets,
         notices,
     })
@@ -249,8 +302,7 @@ fn clear_copied(publication: &mut Publication, tables: &[(u32, TableId)], progre
             .iter()
             .any(|(other, table)| other == id && is_queued(table))
     };
-    publication.rewritten.retain(|id| !is_copied(id));
-    publication.altered.retain(|id| !is_copied(id));
+    publication.outdated.retain(|id| !is_copied(id));
     publication.placeholders.retain(|id, _| !is_copied(id));
 }
 
@@ -344,6 +396,7 @@ pub(crate) async fn check_publication(
             false => ConnectError::Refused(problem),
         });
     }
+    check_restrictions(options, before, current.as_ref(), &tables)?;
     let mut current = current.unwrap_or_default();
     if options.manages(&current) || current.is_for_all_tables {
         // Their identities decide which publication they belong in, or whether they take updates.
@@ -410,7 +463,53 @@ fn find_stale_rows(
             _ => None,
         }
     };
-    tables.iter().filter_map(notice).collect()
+    // A partition with a topic of its own takes all rows of that topic with it.
+    let partitions = before.partition_names.iter();
+    let dropped =
+        partitions.filter(|(id, _)| !current.tables.contains_key(id) && before.lists == current.lists);
+    let of_partition = |(_, (schema, name)): (&u32, &(String, String))| {
+        let table = TableId {
+            schema: schema.clone(),
+            name: name.clone(),
+        };
+        naming.stale_rows(&table, LOST_PARTITIONS)
+    };
+    tables
+        .iter()
+        .filter_map(notice)
+        .chain(dropped.map(of_partition))
+        .collect()
+}
+
+/// Refuses to publish a table again that had a column list or a row filter. The connector would publish all of it.
+fn check_restrictions(
+    options: &PostgresOptions,
+    before: &Publication,
+    current: Option<&Publication>,
+    tables: &[(u32, TableId)],
+) -> Result<(), ConnectError> {
+    // Without lists, a publication that the connector does not manage determines the captured tables.
+    if current.is_some_and(|current| !options.manages(current) && options.common.filters.is_all()) {
+        return Ok(());
+    }
+    let was_restricted = |id: &u32, table: &TableId| {
+        let name = digest(&table.plain());
+        let mut restricted = before.restrictions.iter().flat_map(BTreeMap::keys);
+        restricted.any(|other| other == id || before.names.get(other) == Some(&name))
+    };
+    let is_published = |id: &u32| current.is_some_and(|current| current.tables.contains_key(id));
+    match tables
+        .iter()
+        .find(|(id, table)| !is_published(id) && was_restricted(id, table))
+    {
+        None => Ok(()),
+        Some((_, table)) => Err(ConnectError::Refused(format!(
+            "the publication {} had a column list or a row filter for {}, and no longer has that table. Publish it yourself \
+             with those, and restart the task",
+            options.publication,
+            table.plain()
+        ))),
+    }
 }
 
 /// Whether the captured tables are still these. If a migration came between two queries, the publication only seems to

@@ -13,7 +13,7 @@ use super::pgoutput::{Cell, OldRow, Row};
 use super::placeholder::{unavailable, zero};
 use crate::cdc::envelope::{self, ChangeMetadata, EnvelopeBuilder, EnvelopeOptions, plain, source_schema};
 use crate::cdc::inexact_key::{InexactValue, KeyLoss};
-use crate::cdc::masks::{Mask, MaskedColumn};
+use crate::cdc::masks::{Mask, MaskedColumn, UNQUOTED_FAILURE};
 use crate::cdc::snapshot::SelectedColumn;
 use crate::cdc::transactions::Transaction;
 use crate::jdbc::TableId;
@@ -79,8 +79,8 @@ impl ColumnField {
         }
     }
 
-    fn masked(mut self, column: &Column, table: &str) -> ColumnField {
-        let Some(mask) = &column.mask else { return self };
+    fn masked(mut self, column: &Column, table: &str) -> Result<ColumnField, ConnectError> {
+        let Some(mask) = &column.mask else { return Ok(self) };
         let target = MaskedColumn {
             name: &column.name,
             length: column.length(),
@@ -94,10 +94,11 @@ impl ColumnField {
                     | TextParser::Encoded(..)
             ),
         };
-        if let Some(schema) = mask.schema(&self.schema, table, &target) {
-            (self.schema, self.mask) = (schema, Some(mask.clone()));
+        if let Some((schema, mask)) = mask.for_column(&self.schema, table, &target)? {
+            self.schema = schema;
+            self.mask = Some(mask);
         }
-        self
+        Ok(self)
     }
 }
 
@@ -135,6 +136,10 @@ impl SourceInfo {
 pub(crate) struct CapturedTable {
     pub schema: String,
     pub name: String,
+    /// The publication's condition for its rows.
+    pub row_filter: Option<String>,
+    /// Whether its records lack anything that it has.
+    pub is_restricted: bool,
     columns: Vec<Column>,
     key: Vec<ColumnField>,
     row: Vec<ColumnField>,
@@ -169,22 +174,10 @@ impl CapturedTable {
             if column.key > 0 {
                 // Without this column, different rows would have one key.
                 let text = || (plain(Kind::String, !column.required), TextParser::Text);
-                key.push(part(field.clone().unwrap_or_else(text)));
+                key.push(part(field.clone().unwrap_or_else(text)).masked(column, &table)?);
             }
-            match field {
-                _ if column.is_excluded && column.key > 0 => {
-                    tracing::warn!(
-                        "table {table}: column {} is left out of values, but not of keys",
-                        column.name
-                    );
-                }
-                _ if column.is_excluded => {}
-                Some(field) => row.push(part(field).masked(column, &table)),
-                None => tracing::warn!(
-                    "table {table}: column {} has the unknown type {}, and is left out",
-                    column.name,
-                    column.type_name
-                ),
+            if let Some(field) = field.filter(|_| !column.is_excluded) {
+                row.push(part(field).masked(column, &table)?);
             }
         }
         key.sort_by_key(|part| columns[part.at].key);
@@ -205,6 +198,10 @@ impl CapturedTable {
         Ok(CapturedTable {
             schema: schema.to_owned(),
             name: name.to_owned(),
+            row_filter: None,
+            is_restricted: columns
+                .iter()
+                .any(|column| column.is_excluded || column.mask.is_some()),
             envelope: EnvelopeBuilder::new(naming, (schema, name), source, fields(&key), fields(&row))?,
             key,
             row,
@@ -240,7 +237,7 @@ impl CapturedTable {
 
     /// Whether this column is excluded or masked in all records.
     pub(crate) fn hides(&self, name: &str) -> bool {
-        let is_shown = |column: &Column| column.key > 0 || (!column.is_excluded && column.mask.is_none());
+        let is_shown = |column: &Column| column.mask.is_none() && (column.key > 0 || !column.is_excluded);
         !self
             .columns
             .iter()
@@ -264,7 +261,7 @@ impl CapturedTable {
         let shown = self
             .row
             .iter()
-            .filter(|part| !matches!(part.mask, Some(Mask::Fixed(_))));
+            .filter(|part| part.mask.as_ref().and_then(Mask::constant).is_none());
         shown.map(|part| part.at)
     }
 
@@ -428,6 +425,9 @@ impl CapturedTable {
     }
 
     fn value(&self, part: &ColumnField, row: &Row, old: Option<&Row>) -> Result<Value, ConnectError> {
+        if let Some(value) = part.mask.as_ref().and_then(Mask::constant) {
+            return Ok(value);
+        }
         let column = &self.columns[part.at];
         let value = match (row.get(part.at), old.and_then(|old| old.get(part.at))) {
             (Some(Cell::Text(text)), _) | (Some(Cell::Unchanged), Some(Cell::Text(text))) => {
@@ -440,13 +440,16 @@ impl CapturedTable {
                         TextParser::Decimal(_) | TextParser::VariableDecimal => {
                             "; decimal.handling.mode=string can hold it"
                         }
+                        TextParser::Array(_) => ". A schema has no place for further dimensions. Leave the column out with \
+                             column.exclude.list, or accept null with event.converting.failure.handling.mode=warn",
                         _ => "",
                     };
+                    let error = if part.mask.is_some() { UNQUOTED_FAILURE } else { &error };
                     ConnectError::Record(format!("table {schema}.{table}, column {name}: {error}{hint}"))
                 })?
             }
             // Readers could not recognise the mark if it were hashed or cut.
-            (Some(Cell::Unchanged), _) if !matches!(part.mask, Some(Mask::Fixed(_))) => {
+            (Some(Cell::Unchanged), _) => {
                 return Ok(unavailable(
                     &self.database.placeholder,
                     &part.schema,
@@ -458,7 +461,8 @@ impl CapturedTable {
             _ => Value::Null,
         };
         Ok(match &part.mask {
-            Some(mask) => mask.apply(value, column.length()),
+            // A hash that is cut could give two rows one key.
+            Some(mask) => mask.apply(value, column.length().filter(|_| column.key == 0)),
             None => value,
         })
     }
@@ -671,7 +675,7 @@ mod tests {
             .unwrap();
         assert_eq!(
             summaries(&records),
-            [r#"{"long":"x","tenant":3,"odd":"0/1"} "u" null {"long":"x"}"#]
+            [r#"{"long":"x","tenant":3,"odd":"0/1"} "u" null {"long":"x","odd":"0/1"}"#]
         );
     }
 

@@ -1,10 +1,8 @@
-//! Queues snapshots of the rows that the log lacks: those of a table that is new to its topic, of an attached partition,
-//! and of a table whose old rows a migration has given other values.
+//! Queues snapshots of the rows that the log lacks: those of a table that is new to its topic, and of an attached partition.
 
 use klamm_connect_runtime::ConnectError;
 
 use super::gap::{MisnamedChange, Publication};
-use super::logged_columns::LaterMigration;
 use super::options::PostgresOptions;
 use super::server;
 use crate::cdc::filters::digest;
@@ -80,9 +78,6 @@ pub(crate) async fn queue_snapshots(
                     .tables
                     .extend(rows.map(|rows| rewritten_rows_snapshot(table, rows)));
             }
-            if current.altered.contains(id) && !before.altered.contains(id) {
-                snapshot_altered_table(options, connection, *id, table, progress).await?;
-            }
             for partition in current.new_partitions(before, *id) {
                 let was_standalone = before.leaves_out(partition);
                 snapshot_attached_partition(options, connection, table, partition, was_standalone, progress)
@@ -93,12 +88,6 @@ pub(crate) async fn queue_snapshots(
         let replaces = before.has_predecessor(*id, &name) || missed.iter().any(|stray| stray.table != *id);
         let passes_filters =
             options.common.has_snapshot || !is_added_by_user || replaces || missed_lsn.is_some();
-        if replaces && options.common.naming.skips("t") {
-            tracing::warn!(
-                "the table {name} was replaced. Rows that only the earlier one had stay in the topic; with \
-                 skipped.operations=none, a truncate event removes them"
-            );
-        }
         if !passes_filters || !options.common.snapshots_all_rows(table) {
             tracing::warn!(
                 "the table {name} is new to its topic, and the settings for snapshots leave its rows out"
@@ -127,60 +116,6 @@ fn rewritten_rows_snapshot(table: &TableId, rows: String) -> TableSnapshot {
         is_mandatory: true,
         ..TableSnapshot::of(table)
     }
-}
-
-/// Handles a migration that has followed changes which the stream has just read.
-pub(crate) async fn follow_migration(
-    options: &PostgresOptions,
-    connection: &mut Connection,
-    (id, table): &(u32, TableId),
-    migration: LaterMigration,
-    current: &mut Publication,
-    progress: &mut IncrementalProgress,
-) -> Result<(), ConnectError> {
-    if progress.awaits_snapshot(table) {
-        return Ok(());
-    }
-    match migration {
-        LaterMigration::Altered => {
-            snapshot_altered_table(options, connection, *id, table, progress).await?;
-            if !progress.awaits_snapshot(table) {
-                current.altered.insert(*id);
-            }
-        }
-        // The table was logged before its rewrite, so it gets the warning that any rewritten table gets.
-        LaterMigration::Retyped => {
-            let rows = server::rewritten_rows(connection, *id).await?;
-            let needless = rows.map(|rows| rewritten_rows_snapshot(table, rows));
-            if let Some(at) = progress
-                .tables
-                .iter()
-                .position(|queued| Some(queued) == needless.as_ref())
-            {
-                progress.tables.remove(at);
-                current.rewritten.insert(*id);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Queues a snapshot of a table in which a migration has renamed, replaced or filled a column. Settings that hide columns
-/// may not match the new name, so with those the user decides.
-async fn snapshot_altered_table(
-    options: &PostgresOptions,
-    connection: &mut Connection,
-    id: u32,
-    table: &TableId,
-    progress: &mut IncrementalProgress,
-) -> Result<(), ConnectError> {
-    let may_copy = options.common.has_snapshot && options.common.snapshots_all_rows(table);
-    if may_copy && !options.common.hides_by_name() && server::has_key(connection, id).await? {
-        let name = table.plain();
-        tracing::info!("a migration has changed the old rows of {name}, which gets a snapshot");
-        progress.require_snapshot(table, false);
-    }
-    Ok(())
 }
 
 /// Queues a snapshot of a table's new partition if it was attached, since the log has no changes for its rows. Many

@@ -7,10 +7,10 @@ use klamm_connect_runtime::topic_warnings::{LACKS_CHANGES, PLACEHOLDER, REJECTS_
 
 use super::gap::Publication;
 use super::options::PostgresOptions;
-use super::pgoutput::RelationColumn;
-use super::post_processors;
 use super::publication::{GENERATED_VERSION_MIN, IdentityFault, addition, identity_faults, inserts_name};
-use super::server::{self, ColumnSelection};
+use super::{catalog, server};
+use crate::cdc::hiding::{HiddenAs, Hiding};
+use crate::cdc::options::ExistingNames;
 use crate::jdbc::{TableId, quoted};
 use crate::postgres::{Connection, PgError, literal};
 
@@ -21,7 +21,7 @@ const WARNINGS_MAX: usize = 10;
 pub(crate) struct Warnings {
     /// They concern the application, so they come first.
     pub rejected_updates: Vec<String>,
-    others: Vec<String>,
+    pub others: Vec<String>,
 }
 
 impl Warnings {
@@ -39,23 +39,15 @@ pub(crate) async fn find(
 ) -> Result<Warnings, PgError> {
     let mut rejected_updates = Vec::new();
     let mut warnings = of_past_changes(options, publication, tables);
-    warnings.extend(of_missing_tables(options, connection, tables).await?);
+    warnings.extend(of_lists(options, connection, tables).await?);
     if options.common.streams_changes {
         let faults = identity_faults(connection, &options.publication).await?;
         rejected_updates = of_rejected_updates(options, connection, &faults).await?;
         warnings.extend(of_mode(options, publication, &faults));
         warnings.extend(of_identities(options, publication, tables, &faults));
         warnings.extend(of_publication(options, connection, publication, tables, &faults).await?);
+        warnings.extend(of_generated_columns(options, connection, publication, tables).await?);
     }
-    let is_captured = |id: &u32| !options.common.streams_changes || publication.tables.contains_key(id);
-    let mut captured = BTreeMap::new();
-    captured.extend(
-        tables
-            .iter()
-            .filter(|(id, _)| is_captured(id))
-            .map(|(id, table)| (*id, table)),
-    );
-    warnings.extend(of_columns(options, connection, publication, &captured).await?);
     Ok(Warnings {
         rejected_updates,
         others: warnings,
@@ -83,32 +75,15 @@ fn of_past_changes(
     });
     let placeholders = Vec::from_iter(placeholders).join("; ");
     if !placeholders.is_empty() {
-        let remedy = match options.processors.is_empty() {
-            true => format!(
-                "Set post.processors=reselect and post.processors.reselect.type={}, or give the table REPLICA IDENTITY FULL",
-                post_processors::CLASS
-            ),
-            false => "The row was gone when it was to be read again, the role may not read it, or the processor leaves \
-                 the column out. With REPLICA IDENTITY FULL, a table's updates have all values"
-                .to_owned(),
-        };
         warnings.push(format!(
-            "{placeholders:.2000}. Queries and most sinks take it for the value. {remedy}. Then send execute-snapshot"
+            "{placeholders:.2000}. The role may not read the row, the table has no key, or post.processors leaves the column \
+             out. Correct that, or give the table REPLICA IDENTITY FULL. Then send execute-snapshot"
         ));
     }
-    warnings.extend(names(&publication.rewritten).map(|names| {
-        format!("ALTER TABLE has rewritten {names:.500}. If that has changed values, the topics lack them: send execute-snapshot")
-    }));
-    warnings.extend(names(&publication.altered).map(|names| {
+    warnings.extend(names(&publication.outdated).map(|names| {
         format!(
-            "ALTER TABLE has renamed, replaced or filled a column of {names:.500}. The topics lack its values in the old rows: \
-             send execute-snapshot"
-        )
-    }));
-    warnings.extend(names(&publication.uncopied).map(|names| {
-        format!(
-            "the first rows are missing, and {LACKS_CHANGES} for {names:.500}: a new table of that size cannot be copied \
-             without a key. Give it a primary key, and send execute-snapshot. Then end this warning: {}",
+            "{LACKS_CHANGES} for {names:.500}: a migration may have changed its old rows, and it has no key, or the settings \
+             allow no snapshot of it. Send execute-snapshot, or accept that: {}",
             options.common.repair_request
         )
     }));
@@ -122,27 +97,38 @@ fn of_past_changes(
     warnings
 }
 
-/// The warning about the patterns of `table.include.list` that match no table.
-async fn of_missing_tables(
+/// The warnings about the entries of the settings' lists that match nothing.
+async fn of_lists(
     options: &PostgresOptions,
     connection: &mut Connection,
     tables: &[(u32, TableId)],
-) -> Result<Option<String>, PgError> {
-    let filters = &options.common.filters;
-    let mut names = Vec::from_iter(tables.iter().map(|(_, table)| table.plain()));
-    if !filters.unmatched(&names).is_empty() {
-        // These may be captured under each other's names.
-        let query = "SELECT nspname || '.' || relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace \
-             WHERE relkind = 'p' OR relkind = 'r' AND relispartition";
-        names.extend(connection.rows(query).await?.iter().map(|row| row.text(0)));
+) -> Result<Vec<String>, PgError> {
+    let common = &options.common;
+    let schemas = connection.rows("SELECT nspname FROM pg_namespace").await?;
+    let mut names = ExistingNames {
+        containers: schemas.iter().map(|row| row.text(0)).collect(),
+        captured: tables.iter().map(|(_, table)| table.plain()).collect(),
+        ..ExistingNames::default()
+    };
+    for (name, has_partitions) in catalog::table_names(connection).await? {
+        // A table and its partitions may be captured under each other's names.
+        names.captured.extend(has_partitions.then(|| name.clone()));
+        names.tables.push(name);
     }
-    let unmatched = filters.unmatched(&names).join(", ");
-    Ok((!unmatched.is_empty()).then(|| {
-        format!(
-            "table.include.list: {unmatched:.500} matches no table that can be captured. A pattern has to match the whole \
-             of SCHEMA.TABLE, and no view or UNLOGGED table counts"
-        )
-    }))
+    if common.lists_columns() {
+        let ids = Vec::from_iter(tables.iter().map(|(id, _)| *id));
+        let families = catalog::families(connection, &ids).await?;
+        for (id, columns) in catalog::columns(connection, &options.publication, &ids).await? {
+            for table in families.get(&id).iter().flat_map(|family| &family.names) {
+                let live = columns.iter().filter_map(|column| column.name.as_ref());
+                names
+                    .columns
+                    .extend(live.map(|column| format!("{table}.{column}")));
+            }
+        }
+    }
+    let advice = "A pattern has to match a whole name, such as SCHEMA.TABLE, and no view or UNLOGGED table is captured";
+    Ok(common.unmatched_names(&names, advice))
 }
 
 /// The warnings about tables, captured or not, whose updates PostgreSQL rejects because of the connector's publications.
@@ -244,84 +230,42 @@ fn of_identities(
         .collect()
 }
 
-/// The warnings about columns that records lack, though no setting excludes them.
-async fn of_columns(
+/// The warning about generated columns that records lack, though no setting excludes them.
+async fn of_generated_columns(
     options: &PostgresOptions,
     connection: &mut Connection,
     publication: &Publication,
-    tables: &BTreeMap<u32, &TableId>,
-) -> Result<Vec<String>, PgError> {
-    let columns = format!(
-        "pg_attribute WHERE attnum > 0 AND NOT attisdropped AND attrelid = ANY ({})",
-        server::id_array(tables.keys())
-    );
-    // One column of each type shows which types are known.
-    let types = connection
-        .rows(&format!("SELECT DISTINCT atttypid FROM {columns}"))
-        .await?;
-    let types = Vec::from_iter(types.iter().map(|row| RelationColumn {
-        identifies: false,
-        name: row.text(0),
-        type_oid: row.text(0).parse().unwrap_or(0),
-        modifier: -1,
-    }));
-    let samples = server::columns(
-        connection,
-        0,
-        &options.publication,
-        ColumnSelection::Logged(&types),
-    )
-    .await?;
-    let mapping = &options.common.naming.mapping;
-    let unknown = samples
-        .listed
-        .iter()
-        .filter(|column| mapping.field(column).is_none());
+    tables: &[(u32, TableId)],
+) -> Result<Option<String>, PgError> {
     let query = format!(
-        "SELECT attrelid, attname, atttypid = ANY ('{{{unknown}}}'::oid[]) FROM {columns} \
-         AND (atttypid = ANY ('{{{unknown}}}'::oid[]) OR attgenerated <> '' \
-          AND EXISTS (SELECT FROM pg_publication p WHERE oid = {id} \
-           AND (attgenerated <> 's' OR to_jsonb(p) ->> 'pubgencols' IS DISTINCT FROM 's')) \
-          AND NOT EXISTS (SELECT FROM pg_publication_rel r WHERE prpubid = {id} AND prrelid = attrelid \
-           AND to_jsonb(r) -> 'prattrs' @> to_jsonb(attnum))) ORDER BY attrelid, attnum",
-        unknown = Vec::from_iter(unknown.map(|column| column.name.as_str())).join(","),
+        "SELECT attrelid, attname FROM pg_attribute WHERE attnum > 0 AND NOT attisdropped AND attrelid = ANY ({}) \
+         AND attgenerated <> '' AND EXISTS (SELECT FROM pg_publication p WHERE oid = {id} \
+          AND (attgenerated <> 's' OR to_jsonb(p) ->> 'pubgencols' IS DISTINCT FROM 's')) \
+         AND NOT EXISTS (SELECT FROM pg_publication_rel r WHERE prpubid = {id} AND prrelid = attrelid \
+          AND jsonb_typeof(to_jsonb(r) -> 'prattrs') = 'array') ORDER BY attrelid, attnum",
+        server::id_array(publication.tables.keys()),
         id = publication.id
     );
-    let (mut unknown, mut generated) = (Vec::new(), Vec::new());
-    for row in connection.rows(&query).await? {
-        let (table, column) = (tables.get(&row.text(0).parse().unwrap_or(0)), row.text(1));
-        if let Some(table) =
-            table.filter(|table| options.common.filters.column(&table.schema, &table.name, &column))
-        {
-            let list = if row.text(2) == "t" {
-                &mut unknown
-            } else {
-                &mut generated
-            };
-            list.push(format!("{}.{column}", table.plain()));
-        }
-    }
-    let mut warnings = Vec::new();
-    if !unknown.is_empty() {
-        warnings.push(format!(
-            "the records leave out the columns {:.2000}, whose types are unknown. Set include.unknown.datatypes=true, or \
-             add them to column.exclude.list",
-            unknown.join(", ")
-        ));
-    }
-    if !generated.is_empty() {
-        let remedy = match publication.version >= Some(GENERATED_VERSION_MIN) {
-            true => {
-                "A publication with publish_generated_columns = stored has the STORED ones. Add the others"
-            }
-            false => "PostgreSQL publishes them only from version 18 on. Add them",
-        };
-        warnings.push(format!(
-            "changes lack the generated columns {:.2000}. {remedy} to column.exclude.list",
+    let rules = &options.common.hiding;
+    let is_excluded = |reason: HiddenAs| rules.hiding(&reason) == Some(Hiding::Excluded);
+    let names = BTreeMap::from_iter(tables.iter().map(|(id, table)| (id.to_string(), table.plain())));
+    let rows = connection.rows(&query).await?;
+    let generated = Vec::from_iter(rows.iter().filter_map(|row| {
+        let table = names.get(&row.text(0))?;
+        let reason = rules.resolve(std::slice::from_ref(table), &row.text(1), None);
+        (!reason.is_some_and(is_excluded)).then(|| format!("{table}.{}", row.text(1)))
+    }));
+    let remedy = if publication.version >= Some(GENERATED_VERSION_MIN) {
+        "A publication with publish_generated_columns = stored has the STORED ones. Add the others"
+    } else {
+        "PostgreSQL publishes them only from version 18 on. Add them"
+    };
+    Ok((!generated.is_empty()).then(|| {
+        format!(
+            "records lack the generated columns {:.2000}. {remedy} to column.exclude.list",
             generated.join(", ")
-        ));
-    }
-    Ok(warnings)
+        )
+    }))
 }
 
 /// The warnings about what a publication leaves out, and about keys.
@@ -360,8 +304,7 @@ async fn of_publication(
     Ok(warnings)
 }
 
-/// The query for problems. Each row has a table, the kind of problem, and the names that it concerns. It reads through
-/// JSON, since PostgreSQL 13 and 14 have neither row filters nor column lists.
+/// The query for problems. Each row has a table, the kind of problem, and the names that it concerns.
 fn query(publication: u32) -> String {
     let columns =
         "SELECT json_agg(attname ORDER BY attnum) FROM pg_attribute WHERE attnum > 0 AND NOT attisdropped";
@@ -369,12 +312,8 @@ fn query(publication: u32) -> String {
         .map(|operation| format!("CASE WHEN NOT pub{operation} THEN {} END", literal(operation)))
         .join(", ");
     format!(
-        "WITH r AS (SELECT prrelid, to_jsonb(r) AS fields FROM pg_publication_rel r WHERE prpubid = {publication}) \
-         SELECT 0::oid, 'operations', to_json(array_remove(ARRAY[{operations}], NULL)) \
+        "SELECT 0::oid, 'operations', to_json(array_remove(ARRAY[{operations}], NULL)) \
          FROM pg_publication WHERE oid = {publication} \
-         UNION ALL SELECT prrelid, 'rows', NULL FROM r WHERE fields ->> 'prqual' IS NOT NULL \
-         UNION ALL SELECT prrelid, 'columns', ({columns} AND attrelid = prrelid AND attgenerated = '' \
-          AND NOT fields -> 'prattrs' @> to_jsonb(attnum)) FROM r WHERE jsonb_typeof(fields -> 'prattrs') = 'array' \
          UNION ALL SELECT i.indrelid, 'identity', ({columns} AND attrelid = i.indrelid AND attnum = ANY (i.indkey)) \
           FROM pg_index i JOIN pg_index k ON k.indrelid = i.indrelid AND k.indisprimary WHERE i.indisreplident \
           AND NOT (k.indkey::int2[])[0:k.indnkeyatts - 1] <@ (i.indkey::int2[])[0:i.indnkeyatts - 1] \
@@ -404,34 +343,12 @@ fn of_operations(options: &PostgresOptions, mut left_out: Vec<String>) -> Option
 }
 
 /// `None` if the connector's settings allow for it.
-fn of_table(
-    options: &PostgresOptions,
-    table: &TableId,
-    kind: &str,
-    mut columns: Vec<String>,
-) -> Option<String> {
+fn of_table(options: &PostgresOptions, table: &TableId, kind: &str, columns: Vec<String>) -> Option<String> {
     let name = table.plain();
-    let is_copied = options.common.has_snapshot
-        && options.common.is_in_snapshot(table)
-        && !options.common.selects.contains_key(&name);
     let has_own_key = columns
         .iter()
         .any(|column| options.common.key_position(&format!("{name}.{column}")).is_some());
     match kind {
-        "rows" if is_copied => Some(format!(
-            "the publication filters the rows of {name}, but a snapshot has all of them, and those outside the filter get \
-             no changes. Put the same condition into snapshot.select.statement.overrides"
-        )),
-        "columns" if is_copied => {
-            columns.retain(|column| options.common.filters.column(&table.schema, &table.name, column));
-            (!columns.is_empty()).then(|| {
-                format!(
-                    "the publication leaves out {} of {name}, but a snapshot has all columns. Add them to \
-                     column.exclude.list",
-                    columns.join(", ")
-                )
-            })
-        }
         "identity" if !has_own_key => Some(format!(
             "the replica identity of {name} lacks its primary key, so deletions have a wrong key. Run ALTER TABLE {} \
              REPLICA IDENTITY DEFAULT, or name {} in message.key.columns",

@@ -335,16 +335,10 @@ impl ChangeProcessor {
         if is_retired || (is_copy && !is_early) {
             return;
         }
-        let definition = self.catalog.get(table);
-        match from.filter(|from| definition.is_some_and(|known| options.reveals(from, table, known))) {
-            Some(from) => self.warn(format!(
-                "{} was renamed to {}, and the settings hide some of its columns only under the old name. It gets no \
-                 snapshot, but its changes show them. Hide them under this name too, and send execute-snapshot",
-                from.plain(),
-                table.plain()
-            )),
-            None if from.is_some() && !self.position.notes.is_gone(table) => self.require_first_snapshot(options, table, true),
-            None => self.require_snapshot(options, table, true),
+        if from.is_some() && !self.position.notes.is_gone(table) {
+            self.require_first_snapshot(options, table, true);
+        } else {
+            self.require_snapshot(options, table, true);
         }
     }
 
@@ -379,6 +373,7 @@ impl ChangeProcessor {
             TableEffect::Truncated(name) if !options.common.naming.skips("t") => {
                 let table = CapturedTable::new(
                     options,
+                    &self.catalog.hidden,
                     &name,
                     self.catalog
                         .get(&name)

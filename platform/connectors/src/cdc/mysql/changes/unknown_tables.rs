@@ -8,8 +8,9 @@
 //! A table without a key cannot be read in chunks. Under the condition of rule 2, it gets a blocking snapshot.
 
 use klamm_connect_runtime::ConnectError;
+use klamm_connect_runtime::topic_warnings::REPLACED_TABLE;
 
-use super::super::definition::{TableDefinition, chunk_key};
+use super::super::definition::TableDefinition;
 use super::super::options::MySqlOptions;
 use super::super::position::is_before;
 use super::ChangeProcessor;
@@ -38,6 +39,8 @@ impl ChangeProcessor {
                 "It gets a snapshot"
             }
             false if had_rows => {
+                self.notices
+                    .push(options.common.naming.stale_rows(table, REPLACED_TABLE));
                 "The settings allow no snapshot of it, so its topic has its predecessor's rows in place of its own"
             }
             false => "The settings allow no snapshot of it, so its topic lacks its earlier rows",
@@ -60,6 +63,8 @@ impl ChangeProcessor {
             self.require_first_snapshot(options, table, false);
             self.mark_topic_empty(table);
         } else if had_rows {
+            self.notices
+                .push(options.common.naming.stale_rows(table, REPLACED_TABLE));
             self.warn(format!(
                 "the table {} is captured again. The settings allow no snapshot, so its topic lacks the changes meanwhile",
                 table.plain()
@@ -114,14 +119,11 @@ impl ChangeProcessor {
     ) -> Result<(), ConnectError> {
         let common = &options.common;
         let is_empty = self.position.notes.empty_topics.contains(&table.plain());
-        let allows_snapshot = common.has_snapshot
-            && common.snapshots_all_rows(&table)
-            && !common.filters.has_signals(&table.schema, &table.name);
         let makes_up = match has_key {
             Some(has_key) => has_key && (is_empty || !common.naming.skips("t")),
             None => is_empty,
         };
-        if !allows_snapshot || !makes_up {
+        if !common.allows_snapshot(&table) || !makes_up {
             return self.gap(options, vec![table], problem);
         }
         self.warn(format!(
@@ -182,6 +184,8 @@ impl ChangeProcessor {
             return;
         }
         if !common.snapshots_all_rows(table) {
+            self.notices
+                .extend(replaces.then(|| common.naming.stale_rows(table, REPLACED_TABLE)));
             return self.warn(format!(
                 "the topic of {name} lacks rows, and the settings for snapshots leave them out"
             ));
@@ -212,11 +216,14 @@ impl ChangeProcessor {
     /// Whether a queued snapshot is a blocking one if its table has no key. No row may come twice then, so the snapshot
     /// needs an exact position, and has to make up for all changes before that.
     pub(crate) fn may_block(&self, options: &MySqlOptions, copying: &TableSnapshot) -> bool {
-        let common = &options.common;
         copying.is_mandatory
-            && common.has_snapshot
-            && (self.sql_decoder.dialect.is_mariadb || options.lock_timeout.is_some())
-            && (copying.is_first || (copying.replaces && !common.naming.skips("t")))
+            && self.has_exact_views(options)
+            && (copying.is_first || (copying.replaces && !options.common.naming.skips("t")))
+    }
+
+    /// Whether the settings allow snapshots whose position in the log is exact.
+    pub(super) fn has_exact_views(&self, options: &MySqlOptions) -> bool {
+        options.common.has_snapshot && (self.sql_decoder.dialect.is_mariadb || options.lock_timeout.is_some())
     }
 
     /// Whether the changes of a table are skipped, since its blocking snapshot will have them.
@@ -227,7 +234,10 @@ impl ChangeProcessor {
         definition: &TableDefinition,
     ) -> bool {
         let mut queued = self.position.progress.tables.iter();
-        chunk_key(definition).is_empty()
+        self.catalog
+            .hidden
+            .chunk_key(options, table, definition)
+            .is_empty()
             && queued.any(|copying| self.may_block(options, copying) && copying.table() == *table)
             && !self.position.keyless.is_written(&table.plain())
     }

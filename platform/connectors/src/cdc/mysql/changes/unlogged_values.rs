@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::super::definition::{Alteration, TableDefinition, chunk_key};
+use klamm_connect_runtime::topic_warnings::REWRITTEN_VALUES;
+
+use super::super::definition::{Alteration, TableDefinition};
 use super::super::options::{MySqlOptions, originals};
 use super::super::rewrite::{Migration, OldValues, keeps_rows_of_any_table};
 use super::super::sql::Dialect;
@@ -75,7 +77,7 @@ impl ChangeProcessor {
         if alterations.is_some_and(keeps_rows_of_any_table) || self.position.progress.awaits_snapshot(&name) {
             return;
         }
-        let outcome = match !is_uncertain && allows_snapshot(options, &name) {
+        let outcome = match !is_uncertain && options.common.allows_snapshot(&name) {
             true => {
                 self.position.progress.add(&name, None);
                 "The table gets a snapshot if it has a key, but rows that it has lost stay in the topic"
@@ -90,7 +92,7 @@ impl ChangeProcessor {
 
     fn check_columns(&mut self, options: &MySqlOptions, name: &TableId, migration: &Migration<'_>) {
         let after = migration.after;
-        let Ok(table) = CapturedTable::new(options, name, after) else {
+        let Ok(table) = CapturedTable::new(options, &self.catalog.hidden, name, after) else {
             return;
         };
         let has_other_key = self.check_key(options, name, migration.before, &table);
@@ -99,20 +101,37 @@ impl ChangeProcessor {
         let rekeyed = table
             .used()
             .find(|at| is_key(at) && (has_other_key || migration.changes_form(*at, options.modes.mapping)));
-        let is_told = |at: usize| match migration.old_values(at) {
-            OldValues::Kept => true,
-            OldValues::Default => options.has_value_schemas && table.has_schema_default(at),
-            OldValues::Unknown => false,
-        };
         // The columns of the key come first.
-        let changed = rekeyed.or_else(|| table.used().find(|at| !is_told(*at)));
-        let remembered = migration.remembered(changed.is_some());
+        let changed = rekeyed.or_else(|| {
+            table
+                .used()
+                .find(|at| migration.old_values(*at) != OldValues::Kept)
+        });
+        let remembered = migration.remembered();
         if remembered != *after {
             self.catalog.set(options, name, Some(Arc::new(remembered)));
         }
         let Some(at) = changed else { return };
         let column = format!("{}.{}", name.plain(), after.columns[at].name);
-        if !allows_snapshot(options, name) || chunk_key(after).is_empty() {
+        let common = &options.common;
+        let is_keyless = !table.has_keys() && self.catalog.hidden.chunk_key(options, name, after).is_empty();
+        if is_keyless
+            && common.allows_snapshot(name)
+            && !common.naming.skips("t")
+            && self.has_exact_views(options)
+        {
+            self.require_snapshot(options, name, true);
+            // Its changes are skipped until then.
+            return self.forget_layouts();
+        }
+        if is_keyless || !common.allows_snapshot(name) {
+            let has_wrong_values = table
+                .used()
+                .any(|at| migration.old_values(at) == OldValues::Unknown);
+            if has_wrong_values && !self.position.progress.awaits_first_snapshot(name) {
+                self.notices
+                    .push(common.naming.stale_rows(name, REWRITTEN_VALUES));
+            }
             return self.warn(format!(
                 "a migration may have changed the values of {column}, and the topic lacks that. The table has no key, or \
                  the settings allow no snapshot of it"
@@ -146,7 +165,7 @@ impl ChangeProcessor {
         before: &TableDefinition,
         table: &CapturedTable,
     ) -> bool {
-        let Ok(old) = CapturedTable::new(options, name, before) else {
+        let Ok(old) = CapturedTable::new(options, &self.catalog.hidden, name, before) else {
             return false;
         };
         let (plain, old_key) = (name.plain(), old.key_names().join(", "));
@@ -183,12 +202,4 @@ impl ChangeProcessor {
             ));
         }
     }
-}
-
-/// Whether the settings allow a snapshot of all rows of a table.
-fn allows_snapshot(options: &MySqlOptions, table: &TableId) -> bool {
-    let common = &options.common;
-    common.has_snapshot
-        && common.snapshots_all_rows(table)
-        && !common.filters.has_signals(&table.schema, &table.name)
 }

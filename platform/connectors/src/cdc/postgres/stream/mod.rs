@@ -13,12 +13,13 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::connector::{PendingWrite, PollResult, poll_bytes};
-use klamm_connect_runtime::data::structure_bytes;
+use klamm_connect_runtime::data::{Record, structure_bytes};
 use klamm_connect_runtime::topic_warnings::skipped_truncation;
 use klamm_support::clock::unix_us;
 use tokio::time::{Instant, sleep_until};
 
 use super::gap::{MisnamedChange, Publication};
+use super::hidden::HiddenColumns;
 use super::incremental::ChunkViews;
 use super::mapping::Columns;
 use super::options::PostgresOptions;
@@ -26,6 +27,7 @@ use super::pgoutput::{Cell, Message, Relation, Row, decode};
 use super::position::{SourceOffset, XidSnapshot};
 use super::publication::inserts_name;
 use super::reselect::Reselection;
+use super::snapshot::BlockingSnapshot;
 use super::table::{CapturedTable, SourceInfo};
 use super::{relation, server, start, warnings};
 use crate::cdc::backlog::PollSummary;
@@ -34,7 +36,7 @@ use crate::cdc::incremental::IncrementalSnapshot;
 use crate::cdc::session::QueryError;
 use crate::cdc::signal;
 use crate::cdc::transactions::TransactionMonitor;
-use crate::jdbc::quoted;
+use crate::jdbc::{TableId, quoted};
 use crate::postgres::{Address, Connection, PgError, literal};
 
 /// After this time without changes, a poll returns an empty result.
@@ -88,13 +90,18 @@ pub(crate) struct ReplicationStream {
     held_lsn: Option<u64>,
     incremental: IncrementalSnapshot,
     views: ChunkViews,
+    /// While it runs, the log is not read, and `catalog` takes no other query.
+    blocking: Option<Box<BlockingSnapshot>>,
+    hidden: HiddenColumns,
+    /// The transactions that queries are known to see.
+    visible: XidSnapshot,
     reselection: Reselection,
     /// The new tables that no check has found yet, and whose changes their first snapshot will have.
     unlisted: BTreeSet<u32>,
     /// The first columns of the tables that may have been migrated since, until a check has compared them with the catalog.
     unchecked: BTreeMap<u32, Relation>,
-    /// The tables whose first snapshot was given up since the last check.
-    uncopied: Vec<u32>,
+    /// The labels of enums that each table's records may have had since the last check.
+    unchecked_labels: BTreeMap<u32, BTreeSet<String>>,
     /// How long the task has waited since the last message, and how long it does so at most.
     silence: Duration,
     silence_max: Duration,
@@ -112,6 +119,8 @@ pub(crate) struct ReplicationStream {
     status_due: Instant,
     heartbeat_due: Instant,
     publication_due: Instant,
+    /// Whether the position may not be committed, and no chunk be read, before the next check.
+    is_check_urgent: bool,
 }
 
 impl ReplicationStream {
@@ -121,6 +130,7 @@ impl ReplicationStream {
         address: &Address,
         mut catalog: Connection,
         publication: &Publication,
+        hidden: HiddenColumns,
         position: SourceOffset,
         warnings: Vec<String>,
     ) -> Result<ReplicationStream, ConnectError> {
@@ -168,10 +178,13 @@ impl ReplicationStream {
             held_lsn: None,
             incremental: IncrementalSnapshot::default(),
             views: ChunkViews::default(),
+            blocking: None,
+            hidden,
+            visible: XidSnapshot::default(),
             reselection: Reselection::default(),
             unlisted: BTreeSet::new(),
             unchecked: BTreeMap::new(),
-            uncopied: Vec::new(),
+            unchecked_labels: BTreeMap::new(),
             silence: Duration::ZERO,
             silence_max,
             signals: None,
@@ -189,6 +202,7 @@ impl ReplicationStream {
             status_due: now,
             heartbeat_due: now,
             publication_due: now + options.status_interval,
+            is_check_urgent: false,
         })
     }
 
@@ -216,8 +230,13 @@ impl ReplicationStream {
         own.chain(self.position.keyless.warning()).collect()
     }
 
+    /// Whether it reads a whole table, and can take no signal until then.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocking.is_some()
+    }
+
     pub(crate) fn has_backlog(&self) -> bool {
-        self.last_poll.has_backlog(&self.position.progress)
+        self.blocking.is_some() || self.last_poll.has_backlog(&self.position.progress)
     }
 
     /// The next changes. `publication` is its last known state.
@@ -227,7 +246,19 @@ impl ReplicationStream {
         publication: &mut Publication,
         write: &PendingWrite,
     ) -> Result<PollResult, ConnectError> {
+        if let Some(blocking) = &mut self.blocking {
+            let (records, is_done) =
+                Box::pin(blocking.poll(options, &mut self.catalog, &mut self.position)).await?;
+            self.blocking.take_if(|_| is_done);
+            // PostgreSQL ends a replication that is silent.
+            self.send_status(false).await?;
+            let positions = options.positions(&self.position);
+            return Ok(PollResult { records, positions });
+        }
         let polled = self.read(options, publication, write).await;
+        if self.blocking.is_some() {
+            return polled;
+        }
         let mut placeholders = match polled {
             Ok(_) => self.reselection.end_poll()?,
             Err(_) => BTreeMap::new(),
@@ -235,11 +266,12 @@ impl ReplicationStream {
         placeholders.retain(|id, _| !publication.placeholders.contains_key(id));
         if !placeholders.is_empty() {
             // What the check finds is committed together with these records.
-            self.publication_due = Instant::now();
+            self.is_check_urgent = true;
         }
         // PostgreSQL ends the replication with an error of its own if the publication is gone.
         let is_refused = matches!(polled, Err(ConnectError::Refused(_)));
-        if !is_refused && (polled.is_err() || Instant::now() < self.publication_due) {
+        let is_due = self.is_check_urgent || Instant::now() >= self.publication_due;
+        if !is_refused && (polled.is_err() || !is_due) {
             return polled;
         }
         let mut progress = self.position.progress.clone();
@@ -261,21 +293,23 @@ impl ReplicationStream {
             IDLE_POLL_TIMEOUT
         };
         self.publication_due = Instant::now() + pause;
+        self.is_check_urgent = false;
         let mut polled = polled?;
         found.placeholders.extend(placeholders);
         self.unlisted.retain(|id| !found.tables.contains_key(id));
-        found.uncopied.extend(self.uncopied.drain(..));
-        self.check_logged_columns(options, &check.tables, &mut found, &mut progress)
-            .await?;
+        let of_hidden = Box::pin(self.hidden.review(options, &mut self.catalog, &check.tables)).await?;
+        let followed = self.follow_migrations(options, &check.tables, publication, &mut found, &mut progress);
+        polled.records.extend(Box::pin(followed).await?);
         polled.records.extend(check.notices);
         let warnings = warnings::find(options, &mut self.catalog, &found, &check.tables).await?;
-        self.warnings = warnings.all().chain(check.obstacle).collect();
+        self.warnings = warnings.all().chain(of_hidden).chain(check.obstacle).collect();
         if progress != self.position.progress {
             // The snapshot must wait for the transactions that were open when its table was published.
             (self.position.progress, self.views) = (progress, ChunkViews::default());
             self.incremental.reset();
             polled.positions = options.positions(&self.position);
         }
+        self.hidden.store(options, &mut polled.positions);
         if found != *publication {
             polled
                 .positions
@@ -339,21 +373,15 @@ impl ReplicationStream {
             let chunk_due = self
                 .incremental
                 .next_due(&self.position.progress, now)
-                .filter(|_| is_between && self.unchecked.is_empty());
+                .filter(|_| is_between && self.unchecked.is_empty() && !self.is_check_urgent);
             if let Some((_, table)) = chunk_due.as_ref().filter(|(due, _)| *due <= now) {
                 // These changes do not wait for the chunk, and the next poll begins between two transactions.
                 if !polled.records.is_empty() {
                     break;
                 }
-                let view = self.views.open(options, &mut self.catalog, table).await;
-                let view = view.map_err(QueryError::Other);
-                let (progress, records) = (&mut self.position.progress, &mut polled.records);
-                let read = self
-                    .incremental
-                    .read(&options.common, &mut self.catalog, view, progress, records)
-                    .await;
-                if let Err(error) = read {
-                    self.give_up_keyless_snapshot(publication, table, error).await?;
+                Box::pin(self.read_chunk(options, publication, table, &mut polled.records)).await?;
+                if self.blocking.is_some() {
+                    break;
                 }
                 // In a quiet database, only the server's response shows that the stream has reached the chunk's
                 // position.
@@ -399,6 +427,43 @@ impl ReplicationStream {
             self.returned = Some(self.position.clone());
         }
         Ok(polled)
+    }
+
+    /// Reads the next chunk of a table, or begins its blocking snapshot.
+    async fn read_chunk(
+        &mut self,
+        options: &PostgresOptions,
+        publication: &Publication,
+        table: &TableId,
+        records: &mut Vec<Record>,
+    ) -> Result<(), ConnectError> {
+        let mut view = self
+            .views
+            .open(options, &mut self.catalog, &mut self.hidden, table)
+            .await;
+        if let Ok(Some(opened)) = &view
+            && let Some(queued) = self.position.progress.tables.front()
+        {
+            let id = opened.id;
+            let is_successor = publication.has_predecessor(id, &table.plain());
+            if is_successor && !options.common.hiding.is_empty() {
+                // The check of the patterns has not seen this table yet.
+                self.is_check_urgent = true;
+                view = Ok(None);
+            } else if opened.needs_blocking(options, queued) {
+                let snapshot = self
+                    .views
+                    .block(options, &mut self.catalog, id, queued.replaces)
+                    .await?;
+                self.blocking = Some(Box::new(snapshot));
+                return Ok(());
+            }
+        }
+        let view = view.map_err(QueryError::Other);
+        let progress = &mut self.position.progress;
+        self.incremental
+            .read(&options.common, &mut self.catalog, view, progress, records)
+            .await
     }
 
     /// Adds the records of a message to a poll, and returns their memory in bytes. After an inner error, the poll and the

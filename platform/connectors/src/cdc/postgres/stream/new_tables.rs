@@ -1,15 +1,19 @@
 //! Tables that were created, renamed or migrated since the last check of the publication.
 
+use std::collections::BTreeSet;
+
 use klamm_connect_runtime::ConnectError;
-use tokio::time::Instant;
+use klamm_connect_runtime::data::Record;
 
 use super::ReplicationStream;
 use crate::cdc::filters::digest;
+use crate::cdc::postgres::digests::Migration;
 use crate::cdc::postgres::gap::{MisnamedChange, Publication};
 use crate::cdc::postgres::logged_columns::later_migration;
+use crate::cdc::postgres::migrations::Migrations;
 use crate::cdc::postgres::options::PostgresOptions;
 use crate::cdc::postgres::pgoutput::{Message, Relation};
-use crate::cdc::postgres::{server, unlogged_rows};
+use crate::cdc::postgres::{catalog, server};
 use crate::cdc::signal::IncrementalProgress;
 use crate::jdbc::TableId;
 use crate::postgres::PgError;
@@ -56,42 +60,43 @@ impl ReplicationStream {
                 is_skipped: self.unlisted.contains(&table),
             });
             // The position after this change is committed together with the result of the check.
-            self.publication_due = Instant::now();
+            self.is_check_urgent = true;
         }
     }
 
-    /// Completes a check with what the log has shown of the tables' columns.
-    pub(super) async fn check_logged_columns(
+    /// Finds the migrations since the state `before`, also by what the log has shown of the tables' columns. Queues their
+    /// snapshots, and returns their notices.
+    pub(super) async fn follow_migrations(
         &mut self,
         options: &PostgresOptions,
         tables: &[(u32, TableId)],
+        before: &Publication,
         found: &mut Publication,
         progress: &mut IncrementalProgress,
-    ) -> Result<(), ConnectError> {
+    ) -> Result<Vec<Record>, ConnectError> {
+        let mut migrations = Migrations::find(options, &mut self.catalog, before, found, tables).await?;
         for (id, (_, columns)) in &self.forms {
             let plain = columns.listed.iter().filter(|column| column.default.is_none());
             found
-                .columns
+                .digests
                 .note_sent(*id, plain.map(|column| column.name.as_str()));
         }
-        for (id, relation) in std::mem::take(&mut self.unchecked) {
-            let table = tables
-                .iter()
-                .find(|(other, _)| *other == id && found.tables.contains_key(&id));
-            match table {
-                Some(table) => {
-                    if let Some(migration) = later_migration(&mut self.catalog, &relation).await? {
-                        unlogged_rows::follow_migration(
-                            options,
-                            &mut self.catalog,
-                            table,
-                            migration,
-                            found,
-                            progress,
-                        )
-                        .await?;
-                    }
-                }
+        // A label may have been added, used and renamed since the last check.
+        for (id, used) in std::mem::take(&mut self.unchecked_labels) {
+            let present = BTreeSet::from_iter(migrations.enums.of_table(id).map(|(.., label)| label));
+            let is_renamed =
+                !present.is_empty() && used.iter().any(|label| !present.contains(label.as_str()));
+            migrations.add(id, is_renamed.then_some(Migration::Rewritten));
+        }
+        let unchecked = std::mem::take(&mut self.unchecked);
+        let mut columns = Default::default();
+        if !unchecked.is_empty() {
+            let ids = Vec::from_iter(unchecked.keys().copied());
+            columns = catalog::columns(&mut self.catalog, &options.publication, &ids).await?;
+        }
+        for (id, relation) in unchecked {
+            match columns.get(&id).filter(|_| found.tables.contains_key(&id)) {
+                Some(columns) => migrations.add(id, later_migration(&relation.columns, columns)),
                 // The catalog does not show the table yet.
                 None if found.strays.iter().any(|stray| stray.table == id) => {
                     drop(self.unchecked.insert(id, relation))
@@ -99,7 +104,19 @@ impl ReplicationStream {
                 None => {}
             }
         }
-        Ok(())
+        if !migrations.tables.is_empty() {
+            // A waiting chunk may be older than its migration.
+            self.incremental.reset();
+        }
+        let queued = migrations.queue_snapshots(
+            options,
+            &mut self.catalog,
+            &mut self.hidden,
+            found,
+            tables,
+            progress,
+        );
+        queued.await
     }
 
     /// Whether a table is new, and the next check is going to list it and queue its first snapshot.
@@ -160,31 +177,6 @@ impl ReplicationStream {
                 true
             }
             None => self.unlisted.contains(relation),
-        }
-    }
-
-    /// Gives up the first snapshot of a new table that is too large to be read without a key, so that the other tables go on.
-    /// Any other `error` of a snapshot ends the task.
-    pub(super) async fn give_up_keyless_snapshot(
-        &mut self,
-        publication: &Publication,
-        table: &TableId,
-        error: ConnectError,
-    ) -> Result<(), ConnectError> {
-        let name = digest(&table.plain());
-        let id = publication.names.iter().find(|(_, known)| **known == name);
-        let is_first =
-            matches!(error, ConnectError::Refused(_)) && self.position.progress.awaits_first_snapshot(table);
-        match id {
-            Some((id, _)) if is_first && !server::has_key(&mut self.catalog, *id).await? => {
-                tracing::error!("the first snapshot of {} is given up: {error}", table.plain());
-                self.position.progress.tables.pop_front();
-                self.uncopied.push(*id);
-                // The warning is committed together with this position.
-                self.publication_due = Instant::now();
-                Ok(())
-            }
-            _ => Err(error),
         }
     }
 }
