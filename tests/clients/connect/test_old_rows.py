@@ -53,9 +53,17 @@ def test_converted_values_and_renamed_labels_reach_the_old_rows(source):
     source.sql("ALTER TYPE state ADD VALUE 'payed'; UPDATE t SET s = '{payed}'; ALTER TYPE state RENAME VALUE 'payed' TO 'paid'")
     source.resume()
     assert [(operation, row["s"]) for operation, row in source.events(5)[3:]] == [("u", ["payed"]), ("r", ["paid"])]
-    source.sql("ALTER TABLE t ALTER id TYPE int USING id + 1")
-    assert source.events(6)[5][1]["id"] == 2
-    await_notice(source, "t", "emptied or replaced")
+
+
+@only_postgres
+def test_a_key_that_is_only_widened_needs_no_truncate_event(source):
+    source.sql("CREATE TABLE t (id smallint PRIMARY KEY); INSERT INTO t VALUES (1)")
+    source.start({"skipped.operations": "none"})
+    source.events(1)
+    source.sql("ALTER TABLE t ALTER id TYPE int")
+    source.events(2)
+    source.sql("ALTER TABLE t ALTER id TYPE bigint USING id + 1000")
+    assert source.events(4) == [("r", {"id": 1}), ("r", {"id": 1}), ("t", None), ("r", {"id": 1001})]
 
 
 @pytest.mark.parametrize("truncates", [False, True])
@@ -117,7 +125,7 @@ def test_an_unchanged_large_value_is_read_again_and_a_deleted_rows_record_is_mar
 
 @only_postgres
 def test_an_unknown_type_arrives_as_text_and_a_value_that_no_schema_holds_stops_the_task(source):
-    source.sql("CREATE TABLE t (id int PRIMARY KEY, odd pg_lsn, grid int[]); INSERT INTO t VALUES (1, '0/1')")
+    source.sql("CREATE TABLE t (id int PRIMARY KEY, odd pg_lsn, grid text[]); INSERT INTO t VALUES (1, '0/1')")
     source.start()
     assert source.events(1) == [("r", {"id": 1, "odd": "0/1", "grid": None})]
     source.sql("UPDATE t SET grid = '{{1},{2}}'")

@@ -55,6 +55,10 @@ pub(crate) struct TableDigest {
     /// that, a sink adds it with that default.
     #[serde(rename = "u", skip_serializing_if = "BTreeSet::is_empty")]
     pub unsent: BTreeSet<usize>,
+    /// Its lowest key, if that is one integer that a migration may widen. Such a rewrite looks like one that shifts or
+    /// multiplies the keys, but leaves this one.
+    #[serde(rename = "l", skip_serializing_if = "Option::is_none")]
+    pub lowest_key: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,13 +102,18 @@ impl TableDigest {
                     .iter()
                     .map(|column| (type_class(column.type_oid) % 251) as u8),
             ),
-            unsent: BTreeSet::new(),
+            ..TableDigest::default()
         }
     }
 
     /// Whether it has another file, but the same columns: after `TRUNCATE`, `CLUSTER` or `VACUUM FULL`.
     pub(crate) fn has_moved(&self, before: &TableDigest) -> bool {
         self.file != before.file && self.version == before.version
+    }
+
+    /// Whether the column at this index has the same type.
+    pub(crate) fn keeps_type(&self, before: &TableDigest, at: usize) -> bool {
+        self.types.get(at) == before.types.get(at)
     }
 
     pub(crate) fn has_renamed_column(&self, before: &TableDigest) -> bool {

@@ -252,6 +252,8 @@ pub(crate) struct Publication {
     pub outdated: BTreeSet<u32>,
     /// The captured tables with a column list or a row filter. `None` in the offsets of earlier releases.
     pub restrictions: Option<BTreeMap<u32, Restriction>>,
+    /// The digests of the names under which a table had one, and that no table of the publication has.
+    pub restricted_names: BTreeSet<u32>,
     /// Whether it leaves truncations out.
     pub lacks_truncations: bool,
     /// The schema and the name of each captured table that is a partition.
@@ -286,6 +288,7 @@ impl Publication {
             },
             outdated: nested(&offset["outdated"]),
             restrictions: nested(&offset["restrictions"]),
+            restricted_names: nested(&offset["restricted_names"]),
             lacks_truncations: offset["lacks_truncations"] == true,
             partition_names: nested(&offset["partition_names"]),
             placeholders: nested(&offset["placeholders"]),
@@ -324,6 +327,7 @@ impl Publication {
             "digests": json!(self.digests).to_string(),
             "outdated": json!(self.outdated).to_string(),
             "restrictions": json!(self.restrictions).to_string(),
+            "restricted_names": json!(self.restricted_names).to_string(),
             "lacks_truncations": self.lacks_truncations,
             "partition_names": json!(self.partition_names).to_string(),
             "placeholders": json!(self.placeholders).to_string(),
@@ -393,9 +397,19 @@ impl Publication {
     /// Notes the names that were captured in `before` or earlier, and are not now.
     pub(crate) fn note_gone(&mut self, before: &Publication) {
         let mut seen = BTreeSet::from_iter(self.names.values().copied());
+        let restricted = before.all_restricted_names().filter(|name| !seen.contains(name));
+        self.restricted_names = restricted.take(GONE_MAX).collect();
         let names = before.gone.iter().chain(before.names.values()).copied();
         self.gone = names.filter(|name| seen.insert(*name)).collect();
         self.gone.drain(..self.gone.len().saturating_sub(GONE_MAX));
+    }
+
+    /// The digests of the names of the tables that have or had a column list or a row filter.
+    pub(crate) fn all_restricted_names(&self) -> impl Iterator<Item = u32> {
+        let ids = self.restrictions.iter().flat_map(BTreeMap::keys);
+        ids.filter_map(|id| self.names.get(id))
+            .chain(&self.restricted_names)
+            .copied()
     }
 
     /// Whether a table existed without being captured.
@@ -566,6 +580,7 @@ mod tests {
             },
             outdated: [2].into(),
             restrictions: Some([(1, Restriction { columns: 2, rows: 3 })].into()),
+            restricted_names: [7].into(),
             lacks_truncations: true,
             partition_names: [(6, ("s".to_owned(), "t".to_owned()))].into(),
             placeholders: [(1, "body".to_owned())].into(),

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::topic_warnings::{LOST_PARTITIONS, MISSED_CHANGES, REWRITTEN_VALUES};
+use klamm_support::clock::unix_us;
 
-use super::catalog::{self, EnumLabels};
+use super::catalog::{self, CatalogColumn, EnumLabels};
 use super::digests::{Migration, TableDigest, TableDigests};
 use super::gap::Publication;
 use super::hidden::HiddenColumns;
@@ -16,10 +17,14 @@ use super::server::{self, ColumnSelection};
 use crate::cdc::signal::IncrementalProgress;
 use crate::jdbc::TableId;
 use crate::postgres::Connection;
+use crate::postgres::text_parser::oid;
 
 /// With more tables and partitions, or with more columns and labels, their digests would not fit into an offset.
 const TABLES_MAX: usize = 5000;
 const COLUMNS_MAX: usize = 40_000;
+
+/// Of how many tables one check reads the lowest key.
+const KEY_QUERIES_MAX: usize = 20;
 
 /// What has happened to the captured tables since the last check, by their object ids.
 #[derive(Default)]
@@ -61,12 +66,14 @@ impl Migrations {
         let names = BTreeMap::from_iter(tables.iter().map(|(id, table)| (*id, table)));
         let mut column_count = current.digests.labels.len();
         let mut moved = BTreeSet::new();
+        let mut narrow_keys = Vec::new();
         for (id, mut columns) in columns {
             column_count += columns.len();
             let captured = *partitions.get(&id).unwrap_or(&id);
             let Some(table) = names.get(&captured).filter(|_| column_count <= COLUMNS_MAX) else {
                 continue;
             };
+            let has_index = columns.iter().any(|column| column.is_key);
             for column in &mut columns {
                 let name = column
                     .name
@@ -75,6 +82,16 @@ impl Migrations {
                 column.is_key |= name.is_some_and(|name| options.common.key_position(&name).is_some());
             }
             let mut digest = TableDigest::new(files.get(&id).copied().unwrap_or(0), &columns);
+            let is_filtered = current
+                .restrictions
+                .as_ref()
+                .is_some_and(|all| all.get(&id).is_some_and(|own| own.rows != 0));
+            // That key gets into the offsets, so it has to be a published one. Only an index finds it quickly.
+            let key = integer_key(&columns)
+                .filter(|_| has_index && id == captured && digest.file != 0 && !is_filtered);
+            if let Some((_, name, oid::INT2 | oid::INT4)) = key {
+                narrow_keys.push((id, *table, name.to_owned()));
+            }
             if let Some(known) = before.digests.tables.get(&id) {
                 let labels = found.enums.of_table(id);
                 let renamed = labels.filter(|(_, id, label)| before.digests.had_other_label(*id, label));
@@ -86,10 +103,29 @@ impl Migrations {
                 let of_labels = renamed
                     .map(|(number, ..)| Migration::of_values(is_key(number)))
                     .max();
-                found.add(captured, digest.follow(known, &columns).max(of_labels));
+                let mut migration = digest.follow(known, &columns).max(of_labels);
+                if migration != Some(Migration::Rekeyed) {
+                    digest.lowest_key = known.lowest_key;
+                } else if let Some((at, name, _)) = key
+                    && !digest.keeps_type(known, at)
+                    && known.lowest_key.is_some_and(|lowest| lowest != 0)
+                    && server::lowest_key(connection, id, table, name, digest.file).await? == known.lowest_key
+                {
+                    migration = Some(Migration::Rewritten);
+                }
+                found.add(captured, migration);
                 moved.extend(digest.has_moved(known).then_some(id));
             }
             current.digests.tables.insert(id, digest);
+        }
+        // The tables take turns, since the row with the lowest key may be deleted.
+        let first = usize::try_from(unix_us() / 1000).unwrap_or(0) % narrow_keys.len().max(1);
+        narrow_keys.rotate_left(first);
+        for (id, table, column) in narrow_keys.into_iter().take(KEY_QUERIES_MAX) {
+            if let Some(digest) = current.digests.tables.get_mut(&id) {
+                let lowest = server::lowest_key(connection, id, table, &column, digest.file).await?;
+                digest.lowest_key = lowest.or(digest.lowest_key);
+            }
         }
         for id in moved.iter().copied() {
             let captured = *partitions.get(&id).unwrap_or(&id);
@@ -192,4 +228,16 @@ impl Migrations {
         }
         Ok(self.notices)
     }
+}
+
+/// The index, the name and the type of a table's key, if that is one column of integers.
+fn integer_key(columns: &[CatalogColumn]) -> Option<(usize, &str, u32)> {
+    let mut key = columns.iter().enumerate().filter(|(_, column)| column.is_key);
+    let (at, column) = key.next().filter(|_| key.next().is_none())?;
+    let is_integer = column.is_always_sent && [oid::INT2, oid::INT4, oid::INT8].contains(&column.type_oid);
+    Some((
+        at,
+        column.name.as_deref().filter(|_| is_integer)?,
+        column.type_oid,
+    ))
 }

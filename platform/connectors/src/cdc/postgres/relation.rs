@@ -103,7 +103,7 @@ pub(crate) fn unknown_labels(column: &Column, cell: &Cell) -> Vec<String> {
         return Vec::new();
     };
     let label = |item: &Value| match item {
-        // Further dimensions of an array stay as text.
+        // These are further dimensions of the array.
         Value::String(label) if is_unknown(label) && !label.starts_with('{') => Some(label.to_string()),
         _ => None,
     };

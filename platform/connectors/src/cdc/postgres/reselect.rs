@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::{Data, Record};
+use klamm_connect_runtime::placeholder::SUPERSEDED;
 use klamm_protocol::Str;
 
 use super::logged_columns::{PresentColumn, present_columns};
@@ -21,8 +22,6 @@ use super::{catalog, lookup, server};
 use crate::cdc::envelope;
 use crate::jdbc::quoted;
 use crate::postgres::{Connection, literal};
-
-const SUPERSEDED: &str = "__klamm.superseded";
 
 /// Why the values of a row were not read.
 enum LookupFailure {

@@ -354,6 +354,29 @@ pub(crate) async fn has_rows_from_before_its_file(
     }
 }
 
+/// The lowest value in an indexed column of integers; `None` if the table is empty, cannot be read at once, or no longer has
+/// this file.
+pub(crate) async fn lowest_key(
+    connection: &mut Connection,
+    id: u32,
+    table: &TableId,
+    column: &str,
+    file: u32,
+) -> Result<Option<i64>, PgError> {
+    let query = format!(
+        "SET LOCAL lock_timeout = '20ms'; SELECT min({}), pg_relation_filenode({id}) FROM ONLY {}",
+        quoted(column),
+        table.quoted()
+    );
+    let row = match connection.rows(&query).await {
+        Err(error) if error.code().is_some() => None,
+        rows => rows?.pop(),
+    };
+    Ok(row
+        .filter(|row| row.text(1) == file.to_string())
+        .and_then(|row| row.text(0).parse().ok()))
+}
+
 /// A query for the type below any number of domains.
 fn base_type(kind: &str, modifier: &str) -> String {
     format!(

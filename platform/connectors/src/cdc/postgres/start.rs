@@ -494,8 +494,11 @@ fn check_restrictions(
     }
     let was_restricted = |id: &u32, table: &TableId| {
         let name = digest(&table.plain());
-        let mut restricted = before.restrictions.iter().flat_map(BTreeMap::keys);
-        restricted.any(|other| other == id || before.names.get(other) == Some(&name))
+        before
+            .restrictions
+            .as_ref()
+            .is_some_and(|all| all.contains_key(id))
+            || before.all_restricted_names().any(|other| other == name)
     };
     let is_published = |id: &u32| current.is_some_and(|current| current.tables.contains_key(id));
     match tables

@@ -42,6 +42,15 @@ struct ColumnField {
 
 impl ColumnField {
     fn read(&self, text: &Bytes) -> Result<Value, String> {
+        // An element that begins with a brace is quoted. The bounds of the dimensions may precede the elements.
+        if matches!(self.reading, TextParser::Array(_))
+            && text
+                .iter()
+                .position(|byte| *byte == b'{')
+                .is_some_and(|at| text[at..].starts_with(b"{{"))
+        {
+            return Err("a schema has no place for further dimensions of an array".to_owned());
+        }
         let value = match self.has_zoned_ranges {
             true => self
                 .reading
@@ -440,7 +449,7 @@ impl CapturedTable {
                         TextParser::Decimal(_) | TextParser::VariableDecimal => {
                             "; decimal.handling.mode=string can hold it"
                         }
-                        TextParser::Array(_) => ". A schema has no place for further dimensions. Leave the column out with \
+                        TextParser::Array(_) => ". Leave the column out with \
                              column.exclude.list, or accept null with event.converting.failure.handling.mode=warn",
                         _ => "",
                     };

@@ -96,7 +96,15 @@ impl ReplicationStream {
         }
         for (id, relation) in unchecked {
             match columns.get(&id).filter(|_| found.tables.contains_key(&id)) {
-                Some(columns) => migrations.add(id, later_migration(&relation.columns, columns)),
+                Some(columns) => {
+                    // A digest tells better whether the keys have changed.
+                    let most = if before.digests.tables.contains_key(&id) {
+                        Migration::Rewritten
+                    } else {
+                        Migration::Rekeyed
+                    };
+                    migrations.add(id, later_migration(&relation.columns, columns).min(Some(most)));
+                }
                 // The catalog does not show the table yet.
                 None if found.strays.iter().any(|stray| stray.table == id) => {
                     drop(self.unchecked.insert(id, relation))
