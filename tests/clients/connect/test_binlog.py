@@ -199,7 +199,7 @@ def test_a_table_that_the_user_may_not_see_is_warned_of_and_copied_after_the_gra
     db.sql(f"""{TABLE}; CREATE TABLE u LIKE t; INSERT INTO u VALUES (1, 'x'); CREATE USER {db.name} IDENTIFIED BY '{db.server.password}';
         GRANT RELOAD, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {db.name}; GRANT SELECT ON t TO {db.name}""")
     db.start(**{"database.user": db.name, "table.include.list": f"{db.name}.t,{db.name}.u" if is_listed else ""})
-    db.warns(f"{db.name}.u matches no captured table" if is_listed else "may not see every table")
+    db.warns(f"{db.name}.u matches no table that can be captured" if is_listed else "may not see every table")
     db.stop()
     db.sql(f"GRANT SELECT ON {db.name}.* TO {db.name}")
     db.resume()
