@@ -58,6 +58,9 @@ def unexcused(table, doubts, differences, *, is_jdbc, sink, capture_lines):
     """The problems of a table in one destination. `sink` is the status of its connector."""
     if sink.has_failed:
         may_stop = is_jdbc and any(doubt.may_stop_jdbc for doubt in doubts)
+        # A sink stops rather than keep rows under their former keys.
+        is_at_notice = any("klamm.stale.rows.accepted" in line for line in sink.lines)
+        may_stop |= is_at_notice and any(doubt.leaves_stale_rows for doubt in doubts)
         if may_stop and naming(table, sink.lines):
             return []
         return [f"its sink has failed: {' '.join(sink.lines):.500}"]

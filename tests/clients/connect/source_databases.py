@@ -117,7 +117,7 @@ class PostgresSource:
             # A number would lose the months.
             "interval.handling.mode": "string",
         }
-        if self.application.reselects:
+        if self.application.has_post_processor:
             settings |= {
                 "post.processors": "reselect",
                 "reselect.type": "io.debezium.processors.reselect.ReselectColumnsPostProcessor",

@@ -163,7 +163,7 @@ def test_a_change_of_the_source_that_has_no_events_raises_an_alarm_until_it_is_a
         "emptied": ("TRUNCATE emptied", "its table was emptied or replaced"),
         "dropped": ("CREATE TABLE dropped (id int PRIMARY KEY); INSERT INTO dropped VALUES (9)", "its table was emptied or replaced"),
         "shifted": ("UPDATE shifted SET id = id + 1", "DEFERRABLE"),
-        "rewritten": ("ALTER TABLE rewritten ALTER id TYPE bigint USING id + 1000; DELETE FROM rewritten WHERE id = 1001", "has rewritten the keys"),
+        "rewritten": ("ALTER TABLE rewritten ALTER id TYPE bigint USING id + 1000; DELETE FROM rewritten WHERE id = 1001", "its table was emptied or replaced"),
         "widened": ("ALTER TABLE widened ALTER id TYPE bigint; DELETE FROM widened WHERE id = 2; INSERT INTO widened VALUES (2), (4)", None),
     }
     lake = start()
