@@ -33,8 +33,9 @@ pub(crate) fn originals<'a>(copy: &'a TableId, endings: &[&str]) -> impl Iterato
         })
 }
 
-/// Whether the converter of keys or of values may write schemas. A connector without one has that of its `worker`.
-fn writes_schemas(connector: &RawConfig, worker: &RawConfig, role: &str) -> bool {
+/// Whether the converter of keys may write schemas. A connector without one has that of its `worker`.
+fn writes_key_schemas(connector: &RawConfig, worker: &RawConfig) -> bool {
+    let role = "key.converter";
     let is_own = connector.get(role).is_some_and(|class| !class.trim().is_empty());
     let raw_config = if is_own { connector } else { worker };
     let text = |name: &str| raw_config.get(name).map_or("", |value| value.trim());
@@ -152,7 +153,7 @@ impl MySqlOptions {
 
     /// Finds out from the converters' settings whether keys have schemas.
     pub(crate) fn read_converters(&mut self, connector: &RawConfig, worker: &RawConfig) {
-        self.has_key_schemas = writes_schemas(connector, worker, "key.converter");
+        self.has_key_schemas = writes_key_schemas(connector, worker);
     }
 
     /// Whether a table is captured; without a table's name, whether those of a database may be.

@@ -324,10 +324,10 @@ fn the_settings_of_debezium_1_count() {
 #[test]
 fn a_connector_without_a_converter_has_the_schemas_of_its_worker() {
     let plain = [
-        ("value.converter", "JsonConverter"),
-        ("value.converter.schemas.enable", "false"),
+        ("key.converter", "JsonConverter"),
+        ("key.converter.schemas.enable", "false"),
     ];
-    let avro = [("value.converter", "AvroConverter"), plain[1]];
+    let avro = [("key.converter", "AvroConverter"), plain[1]];
     let config = |pairs: &[(&str, &str)]| {
         pairs
             .iter()
@@ -342,7 +342,7 @@ fn a_connector_without_a_converter_has_the_schemas_of_its_worker() {
     ] {
         let mut options = options();
         options.read_converters(&config(connector), &config(worker));
-        assert_eq!(options.has_value_schemas, expected, "{connector:?} {worker:?}");
+        assert_eq!(options.has_key_schemas, expected, "{connector:?} {worker:?}");
     }
 }
 
