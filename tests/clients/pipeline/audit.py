@@ -10,6 +10,7 @@ from decimal import Decimal
 STALL_SECONDS = 130
 POLL_SECONDS = 1.5
 ROWS_SHOWN = 4
+ROW_CHARS_SHOWN = 300
 # The problems in `/health` that say that work stands still. Others may name a part for another reason.
 STALLED_WORK = {
     "KlammConnectorFailed",
@@ -101,7 +102,7 @@ class Destination:
         lines = [f"{self.name} ({', '.join(self.columns)}) {counts}"]
         # In this order, a changed row stands beside its original.
         for row in sorted(self.missing() + self.surplus(), key=repr)[:rows_shown]:
-            lines.append(f"    expected {self.expected[row]}, found {self.found[row]}: {row}")
+            lines.append(f"    expected {self.expected[row]}, found {self.found[row]}: {row!r:.{ROW_CHARS_SHOWN}}")
         return "\n".join(lines)
 
     def _read(self, kinds):
@@ -111,7 +112,10 @@ class Destination:
             self.read_error = repr(error)
             return self.found
         self.read_error = None
-        return Counter(tuple(map(typed, map(row.get, self.columns), kinds)) for row in rows)
+        return Counter(self._row(row, kinds) for row in rows)
+
+    def _row(self, row, kinds):
+        return tuple(map(typed, map(row.get, self.columns), kinds))
 
 
 class Audit:

@@ -81,7 +81,7 @@ def backlog(pipeline, dice):
     """Queries and sinks are paused for over an hour of event time, and resume in any order."""
     site = pipeline.site
     transfers = Topic(pipeline, "bank.public.transfers")
-    sinks = sorted(name for name, each in site.connect("GET", "/connectors?expand=status").items() if each["status"]["type"] == "sink")
+    sinks = sorted(name for name, status in site.statuses().items() if status["type"] == "sink")
     queries = site.query_ids()
     for sink in sinks:
         site.connect("PUT", f"/connectors/{sink}/pause")
@@ -120,8 +120,8 @@ def lost_response(pipeline, _dice):
         b"XADD": pipeline.redis.master.relay,
         b'"receipt":': pipeline.clickhouse_relay,
         b"PUT /": pipeline.s3_relay,
-        # The head of a table, which commits its rows.
-        b'"tenure"': pipeline.tables_relay,
+        # The head of one of the bank's tables, which commits its rows.
+        rb"PUT /\S*bank\S*/head ": pipeline.tables_relay,
     }
     for marker, relay in writes.items():
         relay.lose_response_to(marker)
@@ -157,7 +157,7 @@ def outage(pipeline, _dice):
 
 
 def postgres_failover(pipeline, dice, is_planned):
-    pipeline.postgres.end_primary(is_planned)
+    pipeline.postgres.end_primary(is_planned, pipeline.hazard_audit.give_up_slots)
     let_it_last(dice)
     pipeline.postgres.promote()
 

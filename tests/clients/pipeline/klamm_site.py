@@ -78,6 +78,10 @@ class KlammSite(Cluster):
     def connect(self, method, path, body=None):
         return Connect(self.url("connect")).ask(method, path, body)
 
+    def statuses(self):
+        """By the connector's name."""
+        return {name: each["status"] for name, each in self.connect("GET", "/connectors?expand=status").items()}
+
     def sink_offsets(self, name):
         """Each partition with its committed offset, as a text."""
         return [json.dumps(entry, sort_keys=True) for entry in self.connect("GET", f"/connectors/{name}/offsets")["offsets"]]
@@ -100,6 +104,9 @@ class KlammSite(Cluster):
         """What `/health` says on the nodes that run."""
         running = [number for number, node in self.nodes.items() if is_running(node)]
         return [problem for number in running for problem in get(f"{self.admin_url(number)}/health")["problems"]]
+
+    def iceberg_tables(self):
+        return get(f"{self.admin_url(1)}/health/tables")["tables"]
 
     def accounts(self):
         """The account of each part, by its kind and name."""

@@ -1,9 +1,13 @@
-"""What a seed chooses: the shape of the pipeline, and its faults. It repeats those and the rows, but not their timing."""
+"""What a seed chooses: the shape of the pipeline, its faults and its hazards. It repeats those and the rows, but not their timing."""
 
 import random
 from dataclasses import asdict, dataclass, replace
 
 from faults import FAULTS
+from hazards import HAZARD_GROUPS, HAZARDS
+
+# The fields that are lists, with the names that each may have.
+LISTS = {"faults": FAULTS, "hazards": HAZARDS}
 
 
 @dataclass(frozen=True)
@@ -32,6 +36,8 @@ class Plan:
     # How many migrations shop.py draws. With 0, there is no shop.
     migrations: int = 0
     faults: tuple[str, ...] = ("backlog", "lost-response", "power-cut")
+    # Each gets a table in hazards.py.
+    hazards: tuple[str, ...] = ("rename-column", "using", "long-value", "truncate")
 
     @classmethod
     def of_seed(cls, seed):
@@ -52,6 +58,7 @@ class Plan:
             plants=0,
             migrations=dice.randint(12, 24),
             faults=tuple(faults),
+            hazards=tuple(group[seed % len(group)] for group in HAZARD_GROUPS),
         )
 
     def with_choices(self, text):
@@ -60,9 +67,10 @@ class Plan:
         for choice in text.split():
             name, _, value = choice.partition("=")
             assert name in asdict(self), f"{name} is none of {', '.join(asdict(self))}"
-            choices[name] = tuple(filter(None, value.split(","))) if name == "faults" else int(value)
-        for fault in choices.get("faults", ()):
-            assert fault in FAULTS, f"{fault} is none of {', '.join(FAULTS)}"
+            choices[name] = tuple(filter(None, value.split(","))) if name in LISTS else int(value)
+        for name, kinds in LISTS.items():
+            for kind in choices.get(name, ()):
+                assert kind in kinds, f"{kind} is none of {', '.join(kinds)}"
         return replace(self, **choices)
 
     def has_any(self, *faults):
@@ -73,5 +81,5 @@ class Plan:
         return random.Random(f"{purpose} {self.seed}")
 
     def __str__(self):
-        choices = asdict(self) | {"faults": ",".join(self.faults)}
+        choices = asdict(self) | {name: ",".join(getattr(self, name)) for name in LISTS}
         return " ".join(f"{name}={value}" for name, value in choices.items())

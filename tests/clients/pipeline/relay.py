@@ -1,5 +1,6 @@
 """A fixed address in front of a server, as a managed service has. It can lose responses."""
 
+import re
 import socket
 import threading
 from contextlib import suppress
@@ -35,7 +36,7 @@ class Relay:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def lose_response_to(self, marker):
-        """The next request with these bytes reaches the server. Its connection then closes in place of the response."""
+        """The next request that matches this pattern reaches the server. Its connection then closes in place of the response."""
         self.has_lost_response = False
         self.marker = marker
 
@@ -71,7 +72,7 @@ class Relay:
     def _pass_requests(self, connection):
         with suppress(OSError):
             while data := connection.client.recv(1 << 16):
-                if (marker := self.marker) and marker in data:
+                if (marker := self.marker) and re.search(marker, data):
                     connection.loses_response = True
                 if not self.is_silent:
                     connection.server.sendall(data)

@@ -10,6 +10,7 @@ from applications import Supervisor
 from audit import Audit
 from databases import Server
 from disk_image import DiskImage
+from hazard_audit import HazardAudit
 from klamm_site import KlammSite
 from long_stores import Engine, Seaweed
 from planted_losses import PlantedLosses
@@ -31,6 +32,7 @@ class Pipeline(ExitStack):
         self.applications = []
         self.audit = None
         self.shop_audit = None
+        self.hazard_audit = None
 
     @property
     def site(self):
@@ -57,6 +59,8 @@ class Pipeline(ExitStack):
         self.audit = Audit(self, topology.define(self))
         self.losses = PlantedLosses(self)
         self.bank.start()
+        self.hazard_audit = self.own(HazardAudit(self))
+        self.hazard_audit.start()
         if self.plan.migrations:
             self.shop_audit = ShopAudit(self, self.own(Shop(self.postgres, self.plan)))
             self.shop_audit.start()
@@ -93,7 +97,9 @@ class Pipeline(ExitStack):
         for site in self.sites:
             for number, node in site.nodes.items():
                 shutil.copy(node.log, folder / f"{site.name}-{number}.log")
-        for destination in self.audit.destinations if self.audit else []:
+        destinations = self.audit.destinations if self.audit else []
+        hazards = self.hazard_audit.all_copies if self.hazard_audit else []
+        for destination in [*destinations, *(copy for each in hazards for copy in each.copies)]:
             if not destination.is_right():
                 (folder / f"{destination.name}.diff").write_text(destination.describe(rows_shown=None) + "\n")
         states = {

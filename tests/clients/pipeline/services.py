@@ -61,8 +61,8 @@ class PostgresService:
         with self.connect(database) as connection:
             return connection.execute(sql).fetchall()
 
-    def end_primary(self, is_planned):
-        """Clients then reach the standby, which is read-only until `promote`."""
+    def end_primary(self, is_planned, needless_slots):
+        """Clients then reach the standby, which is read-only until `promote`. It may lack the slots that `needless_slots()` names."""
         with self.connect() as connection:
 
             def has_slot():
@@ -70,8 +70,9 @@ class PostgresService:
                 connection.execute("SELECT pg_log_standby_snapshot(), pg_sleep(1)")
                 # This wakes the process that copies slots, which sleeps for up to 30 seconds.
                 self.standby.sql("SELECT pg_reload_conf()")
-                copied = self.standby.sql("SELECT 1 FROM pg_replication_slots WHERE synced AND NOT temporary")
-                return len(copied) == len(self.query("SELECT 1 FROM pg_replication_slots WHERE failover"))
+                copied = {name for [name] in self.standby.sql("SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary")}
+                slots = {name for [name] in self.query("SELECT slot_name FROM pg_replication_slots WHERE failover")}
+                return slots - copied <= needless_slots()
 
             eventually(has_slot, "PostgreSQL's standby has the captures' slots", FAILOVER_SECONDS)
         if is_planned:
