@@ -10,6 +10,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 from nodes import Cluster
 
+import https
 from broker import Klamm, klamm_binary, quiet_port, quorum_settings
 from client import eventually
 
@@ -61,18 +62,19 @@ def test_topics_get_three_replicas_also_while_a_node_is_down():
 def test_topics_without_a_chosen_factor_get_replicas_when_one_node_grows_to_three():
     controllers = {node: quiet_port() for node in (1, 2, 3)}
     settings = {node: quorum_settings(node, quiet_port(), controllers) for node in controllers}
-    nodes = [first := Klamm()]
+    nodes = [first := Klamm(**https.listeners())]
     try:
         admin = AdminClient({"bootstrap.servers": first.bootstrap})
         create(admin, NewTopic("default", 1))
         create(admin, NewTopic("chosen", 1, 1))
+        https.User(first).sql("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='default', VALUE_FORMAT='JSON'); CREATE STREAM RESULT AS SELECT * FROM s;")
         assert placed(admin, "default") == (1, 1)
         first.stop()
         first.settings |= {**settings[1], "klamm.cluster.grow": "true"}
         first.start()
         nodes += [Klamm(**settings[node]) for node in (2, 3)]
         admin = AdminClient({"bootstrap.servers": first.bootstrap})
-        eventually(lambda: placed(admin, "default") == (3, 2), "three replicas", 120)
+        eventually(lambda: placed(admin, "default") == placed(admin, "RESULT") == (3, 2), "three replicas", 120)
         create(admin, NewTopic("later", 1))
         assert [placed(admin, topic) for topic in ("later", "chosen")] == [(3, 2), (1, 1)]
     finally:

@@ -404,10 +404,15 @@ async fn ensure_topic(
     let mut configs = vec![("cleanup.policy".into(), topic.policy.into())];
     let retention = first_retention_ms(topic, defaults.retention_ms, writer);
     configs.extend(retention.map(|ms| ("retention.ms".into(), ms.to_string().into())));
+    // One replica on the only broker is nobody's choice. Without a factor, the topic gets more when the cluster grows.
+    let inherited = match defaults.replicas {
+        Some(1) if admin.describe_cluster().await?.brokers.len() == 1 => None,
+        replicas => replicas,
+    };
     let topic = NewTopic {
         name,
         partitions: Some(partitions),
-        replication_factor: topic.replicas.or(defaults.replicas),
+        replication_factor: topic.replicas.or(inherited),
         configs,
         ..Default::default()
     };
