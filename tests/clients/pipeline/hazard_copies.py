@@ -53,13 +53,6 @@ class TableCopy(Destination):
         return tuple((tuple(value) or None) if isinstance(value, list) else value for value in values)
 
 
-class RetypedIcebergTable(IcebergTable):
-    def read(self):
-        """By the manual, a column that becomes a timestamp gets a second column."""
-        suffix = "_timestamp"
-        return [row | {name.removesuffix(suffix): value for name, value in row.items() if name.endswith(suffix) and value} for row in super().read()]
-
-
 class HazardCopies:
     def __init__(self, pipeline, table, warehouse_port):
         self.pipeline = pipeline
@@ -145,7 +138,7 @@ class HazardCopies:
             copy("postgres", PostgresTable(pipeline, name), {}),
             copy("clickhouse", ClickHouseTable(pipeline, f"{name} FINAL"), {datetime: datetime.fromisoformat}),
             copy("redis", RedisHashes(pipeline, topic), REDIS_PARSERS),
-            copy("iceberg", RetypedIcebergTable(pipeline, topic.replace(".", "_")), {}),
+            copy("iceberg", IcebergTable(pipeline, topic.replace(".", "_")), {}),
         ]
 
     def _create(self, name, settings):
