@@ -141,7 +141,7 @@ mod tests {
                 "key.converter=AvroConverter key.converter.rule.executors=x",
                 &[Unsafe],
             ),
-            ("key.converter.schemas.enable=false", &[Unknown]),
+            ("key.converter.schemas.enable=false", &[Refused]),
             (
                 "producer.override.max.request.size=9 topic.creation.default.cleanup.policy=compact",
                 &[],
