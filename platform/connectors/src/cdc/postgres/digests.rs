@@ -59,6 +59,9 @@ pub(crate) struct TableDigest {
     /// multiplies the keys, but leaves this one.
     #[serde(rename = "l", skip_serializing_if = "Option::is_none")]
     pub lowest_key: Option<i64>,
+    /// Whether a check has dealt with a rewrite of its key. The log may still have changes with the earlier type.
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    pub has_rewritten_key: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -104,6 +104,7 @@ impl Migrations {
                     .map(|(number, ..)| Migration::of_values(is_key(number)))
                     .max();
                 let mut migration = digest.follow(known, &columns).max(of_labels);
+                digest.has_rewritten_key = known.has_rewritten_key || migration == Some(Migration::Rekeyed);
                 if migration != Some(Migration::Rekeyed) {
                     digest.lowest_key = known.lowest_key;
                 } else if let Some((at, name, _)) = key

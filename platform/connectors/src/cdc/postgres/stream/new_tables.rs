@@ -97,8 +97,9 @@ impl ReplicationStream {
         for (id, relation) in unchecked {
             match columns.get(&id).filter(|_| found.tables.contains_key(&id)) {
                 Some(columns) => {
-                    // A digest tells better whether the keys have changed.
-                    let most = if before.digests.tables.contains_key(&id) {
+                    // A digest tells better whether the keys have changed, unless it is younger than the migration.
+                    let digest = found.digests.tables.get(&id);
+                    let most = if digest.is_some_and(|digest| digest.has_rewritten_key) {
                         Migration::Rewritten
                     } else {
                         Migration::Rekeyed
