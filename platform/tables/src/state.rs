@@ -53,7 +53,7 @@ impl TableState {
                      that table, which takes no records. Return to its klamm.table and klamm.table.version, or accept \
                      the loss";
         let placeholder = "a row lacks a large value, which its update has left out. Set REPLICA IDENTITY FULL in the \
-                           source, and take a new snapshot";
+                           source, take a new snapshot, and then run klamm table sync --accept-differences";
         (self.lacks_rows.then_some(short))
             .or(self.inconsistency.map(Inconsistency::message))
             .or((self.placeholder_ms > 0).then_some(placeholder))

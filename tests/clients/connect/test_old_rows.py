@@ -66,6 +66,15 @@ def test_a_key_that_is_only_widened_needs_no_truncate_event(source):
     assert source.events(4) == [("r", {"id": 1}), ("r", {"id": 1}), ("t", None), ("r", {"id": 1001})]
 
 
+@pytest.mark.parametrize("migration", ["RENAME COLUMN id TO number", "DROP {key}, ADD PRIMARY KEY (id, v)"])
+def test_the_copies_are_told_of_another_key(source, migration):
+    source.sql("CREATE TABLE t (id int PRIMARY KEY, v int NOT NULL); INSERT INTO t VALUES (1, 5)")
+    source.start()
+    source.events(1)
+    source.sql("ALTER TABLE t " + migration.format(key="CONSTRAINT t_pkey" if source.is_postgres else "PRIMARY KEY"))
+    await_notice(source, "t", "its table")
+
+
 @pytest.mark.parametrize("truncates", [False, True])
 def test_a_table_without_a_key_is_copied_again_only_behind_a_truncate_event(source, truncates):
     source.sql("CREATE TABLE t (v decimal(5, 1)); INSERT INTO t VALUES (1.4)")

@@ -74,6 +74,8 @@ class MigratedTable:
             self.may_alarm |= "varchar" in self.type_of(choice)
             # MySQL's connector sends a truncate event and a snapshot when the keys get another form.
             self.may_alarm |= choice == "day" and self.partitions > 1 and not self.source.is_postgres
+            # PostgreSQL's does so whenever a column of a composite key is rewritten.
+            self.may_alarm |= choice in ("id", "day") and self.partitions > 1 and self.source.is_postgres
             self.source.sql(f"ALTER TABLE {self.name} {f'ALTER {choice} TYPE' if self.source.is_postgres else f'MODIFY {choice}'} {self.type_of(choice)}")
 
     def change_rows(self):
@@ -189,7 +191,7 @@ def test_a_table_that_loses_rows_without_delete_events_is_followed_or_named_by_h
     for name, statements in changes.items():
         source.sql(statements)
         topic = f"{source.prefix}.{name}"
-        if skipped == "t" or (name == "rounded" and source.is_postgres):
+        if skipped == "t":
             eventually(lambda topic=topic: "differs from its source" in lake.command("table", "sync", topic, check=False).stderr, f"the alarm of {name}", 120)
         else:
             expected = sorted(float(value) for (value,) in source.sql(f"SELECT id FROM {name}"))

@@ -154,7 +154,7 @@ def test_a_captured_table_is_current_and_an_unchanged_large_value_keeps_its_cont
     assert (row["at_string"], row["day"].isoformat(), "at" in row) == ("infinity", "1970-01-02T00:00:00", False)
     assert "KlammTableInconsistent" not in lake.problems()
     postgres.sql("ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (city, id); UPDATE orders SET n = 8")
-    eventually(lambda: "its key has changed" in lake.problems().get("KlammTableInconsistent", ""), "the problem", 120)
+    eventually(lambda: "it may keep rows that the source has lost" in lake.problems().get("KlammTableInconsistent", ""), "the problem", 120)
     assert "differs from its source" in lake.command("table", "sync", "shop.public.orders", check=False).stderr
 
 

@@ -32,7 +32,9 @@ impl TableWriter<'_> {
 
     /// Why the committed rows differ from the source. A connector's notice says best what has happened.
     pub(super) fn inconsistency(&self, table: &Table) -> Option<String> {
-        let stale = self.stale_notice(table).filter(|_| table.rows.rows() > 0);
+        let stale = self
+            .stale_notice(table)
+            .filter(|_| table.rows.rows() > 0 || self.has_stopped_reading(table));
         (stale.map(|(_, message)| message)).or_else(|| table.state.difference().map(str::to_owned))
     }
 

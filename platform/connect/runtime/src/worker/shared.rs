@@ -132,9 +132,15 @@ impl WorkerShared {
         let Some(notice) = StaleNotice::at_end_of(&self.cluster, topic, cause, unix_ms()).await? else {
             return Ok(());
         };
-        // A table reads the event itself.
+        // A table reads the event itself. With one partition it applies it, so an earlier notice must not stop it.
         if cause != TRUNCATE_EVENT {
             notice.tell_tables(&self.cluster, &self.writer, topic).await?;
+        } else if notice.offsets.len() == 1 {
+            let void = StaleNotice {
+                offsets: Vec::new(),
+                ..notice.clone()
+            };
+            void.tell_tables(&self.cluster, &self.writer, topic).await?;
         }
         let record = (format!("{STATUS_PREFIX}{topic}:{cause}"), Some(json!(notice)));
         self.write_and_read_back(&self.options.statuses.name, vec![record])

@@ -22,6 +22,8 @@ pub(crate) struct CatalogColumn {
     pub is_always_sent: bool,
     /// Whether it is in the primary key or the replica identity.
     pub is_key: bool,
+    /// Whether it is in the key of the table's records: the primary key, or else the replica identity.
+    pub is_in_record_key: bool,
     /// Whether the rows that are older than it have another value than null.
     pub has_old_value: bool,
     pub has_default: bool,
@@ -60,8 +62,10 @@ pub(crate) async fn columns(
          CASE WHEN attgenerated <> '' THEN (SELECT string_agg(refobjsubid::text, ' ') FROM pg_depend \
           WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid NOT IN (0, attnum) \
           AND (classid = 'pg_class'::regclass AND objid = attrelid AND objsubid = attnum OR classid = 'pg_attrdef'::regclass \
-           AND objid IN (SELECT oid FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum))) END \
-         FROM pg_attribute a LEFT JOIN (SELECT indrelid, array_agg(n) AS columns FROM pg_index, \
+           AND objid IN (SELECT oid FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum))) END, \
+         attnum = ANY (coalesce(k.primary_key, k.columns)) \
+         FROM pg_attribute a LEFT JOIN (SELECT indrelid, array_agg(n) AS columns, \
+          array_agg(n) FILTER (WHERE indisprimary) AS primary_key FROM pg_index, \
           unnest((indkey::int2[])[0:indnkeyatts - 1]) n WHERE indrelid = ANY ({ids}) AND (indisprimary OR indisreplident) \
           GROUP BY 1) k ON indrelid = attrelid \
          WHERE attnum > 0 AND attrelid = ANY ({ids}) ORDER BY attrelid, attnum",
@@ -77,6 +81,7 @@ pub(crate) async fn columns(
             version: number(&row, 5),
             is_always_sent: row.text(6) == "t",
             is_key: row.text(7) == "t",
+            is_in_record_key: row.text(11) == "t",
             has_old_value: row.text(8) == "t",
             has_default: row.text(9) == "t",
             sources: Vec::from_iter(row.text(10).split(' ').filter_map(|source| source.parse().ok())),

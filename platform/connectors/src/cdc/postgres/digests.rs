@@ -45,6 +45,9 @@ pub(crate) struct TableDigest {
     pub version: u32,
     #[serde(rename = "k")]
     pub key_version: u32,
+    /// A digest of the names in its records' key. A table that has lost its key keeps the last one.
+    #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
+    pub key_names: Option<u16>,
     /// A digest of each column's name, in the order of their numbers. A dropped column keeps its last known name.
     #[serde(rename = "n")]
     pub names: Vec<Option<u16>>,
@@ -91,10 +94,13 @@ impl TableDigest {
             let meant = columns.iter().filter(|column| column.is_key || !only_key);
             meant.fold(0_u32, |sum, column| sum.wrapping_add(column.version))
         };
+        let key = columns.iter().filter(|column| column.is_in_record_key);
+        let key = Vec::from_iter(key.filter_map(|column| column.name.as_deref()));
         TableDigest {
             file,
             version: version(false),
             key_version: version(true),
+            key_names: (!key.is_empty()).then(|| short_digest(&key.join("\0"))),
             names: Vec::from_iter(
                 columns
                     .iter()
@@ -119,6 +125,11 @@ impl TableDigest {
         self.types.get(at) == before.types.get(at)
     }
 
+    /// Whether the keys of its records have other fields.
+    pub(crate) fn has_other_key(&self, before: &TableDigest) -> bool {
+        (self.key_names.zip(before.key_names)).is_some_and(|(now, then)| now != then)
+    }
+
     pub(crate) fn has_renamed_column(&self, before: &TableDigest) -> bool {
         let mut pairs = self.names.iter().zip(&before.names);
         pairs.any(|(name, known)| name.is_some() && known.is_some() && name != known)
@@ -128,7 +139,13 @@ impl TableDigest {
     pub(crate) fn follow(&mut self, before: &TableDigest, columns: &[CatalogColumn]) -> Option<Migration> {
         let mut migration = self.has_renamed_column(before).then_some(Migration::Rewritten);
         if self.file != before.file && self.version != before.version {
-            migration = Some(Migration::of_values(self.key_version != before.key_version));
+            // A digest from release 0.6.0 has neither types nor the version of its key.
+            let is_key_altered = !before.types.is_empty() && self.key_version != before.key_version;
+            migration = Some(Migration::of_values(is_key_altered));
+        }
+        self.key_names = self.key_names.or(before.key_names);
+        if self.has_other_key(before) {
+            migration = Some(Migration::Rekeyed);
         }
         for (at, column) in columns.iter().enumerate() {
             let is_added = at >= before.names.len();
@@ -187,13 +204,14 @@ mod tests {
     use super::Migration::{Filled, Rekeyed, Rewritten};
     use super::*;
 
-    /// The number of the file, and then the columns. `-` was dropped, and `k` is the key. A column may end with `=` for a
+    /// The number of the file, and then the columns. `-` was dropped, and `k` and `l` are in the key. A column may end with `=` for a
     /// value in old rows, `+` for a default, `'` for another version, or `:` for another type.
     fn table(text: &str) -> (TableDigest, Vec<CatalogColumn>) {
         let (file, columns) = text.split_once(' ').unwrap();
         let columns = Vec::from_iter(columns.split(' ').map(|column| CatalogColumn {
             name: Some(column[..1].to_owned()).filter(|name| name != "-"),
-            is_key: column.starts_with('k'),
+            is_key: column.starts_with(['k', 'l']),
+            is_in_record_key: column.starts_with(['k', 'l']),
             has_old_value: column.contains('='),
             has_default: column.contains('+'),
             version: column.contains('\'').into(),
@@ -219,6 +237,9 @@ mod tests {
             (&["1 k b", "1 k b':"], Some(Rewritten)),
             (&["1 k b", "2 k b'"], Some(Rewritten)),
             (&["1 k b", "2 k' b"], Some(Rekeyed)),
+            (&["1 k b", "1 l b"], Some(Rekeyed)),
+            (&["1 k b", "1 - b", "1 - b l"], Some(Rekeyed)),
+            (&["1 a", "1 a k"], None),
         ] {
             let mut before = table(steps[0]).0;
             let mut migration = None;

@@ -127,6 +127,21 @@ impl HiddenColumns {
         Some(self.tables.get(&id)?.get(&number)?.reason.clone())
     }
 
+    /// Whether a column of a table that is no partition is hidden, by its name or by an earlier one.
+    pub(crate) fn hides(
+        &self,
+        rules: &HidingRules,
+        id: u32,
+        table: &TableId,
+        column: &CatalogColumn,
+    ) -> bool {
+        let names = [table.plain()];
+        column.name.as_ref().is_some_and(|name| {
+            let earlier = self.reason(id, column.number).into_iter();
+            (rules.resolve(&names, name, earlier.chain(self.inherited(id, &names, name)))).is_some()
+        })
+    }
+
     /// Brings these tables and their ancestors up to date with the catalog.
     async fn refresh(
         &mut self,

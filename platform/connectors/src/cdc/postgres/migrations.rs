@@ -40,6 +40,7 @@ impl Migrations {
     pub(crate) async fn find(
         options: &PostgresOptions,
         connection: &mut Connection,
+        hidden: &HiddenColumns,
         before: &Publication,
         current: &mut Publication,
         tables: &[(u32, TableId)],
@@ -74,21 +75,25 @@ impl Migrations {
                 continue;
             };
             let has_index = columns.iter().any(|column| column.is_key);
-            for column in &mut columns {
-                let name = column
-                    .name
-                    .as_ref()
-                    .map(|name| format!("{}.{name}", table.plain()));
-                column.is_key |= name.is_some_and(|name| options.common.key_position(&name).is_some());
+            let is_chosen = |column: &CatalogColumn| {
+                let name = (column.name.as_ref()).map(|name| format!("{}.{name}", table.plain()));
+                name.is_some_and(|name| options.common.key_position(&name).is_some())
+            };
+            if columns.iter().any(is_chosen) {
+                for column in &mut columns {
+                    column.is_in_record_key = is_chosen(column);
+                    column.is_key |= column.is_in_record_key;
+                }
             }
             let mut digest = TableDigest::new(files.get(&id).copied().unwrap_or(0), &columns);
             let is_filtered = current
                 .restrictions
                 .as_ref()
                 .is_some_and(|all| all.get(&id).is_some_and(|own| own.rows != 0));
-            // That key gets into the offsets, so it has to be a published one. Only an index finds it quickly.
+            // That key gets into the offsets, so it has to be published and not hidden. Only an index finds it quickly.
             let key = integer_key(&columns)
-                .filter(|_| has_index && id == captured && digest.file != 0 && !is_filtered);
+                .filter(|_| has_index && id == captured && digest.file != 0 && !is_filtered)
+                .filter(|(at, ..)| !hidden.hides(&options.common.hiding, id, table, &columns[*at]));
             if let Some((_, name, oid::INT2 | oid::INT4)) = key {
                 narrow_keys.push((id, *table, name.to_owned()));
             }
@@ -109,13 +114,16 @@ impl Migrations {
                     digest.lowest_key = known.lowest_key;
                 } else if let Some((at, name, _)) = key
                     && !digest.keeps_type(known, at)
+                    && !digest.has_other_key(known)
                     && known.lowest_key.is_some_and(|lowest| lowest != 0)
                     && server::lowest_key(connection, id, table, name, digest.file).await? == known.lowest_key
                 {
                     migration = Some(Migration::Rewritten);
                 }
                 found.add(captured, migration);
-                moved.extend(digest.has_moved(known).then_some(id));
+                // A migration rewrites all partitions of a table, so one with another file was emptied even beside it.
+                let has_moved = digest.has_moved(known) || (id != captured && digest.file != known.file);
+                moved.extend(has_moved.then_some(id));
             }
             current.digests.tables.insert(id, digest);
         }

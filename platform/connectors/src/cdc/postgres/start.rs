@@ -242,7 +242,8 @@ pub(crate) async fn prepare(
     // A whole snapshot has the present values of all rows.
     let none = Publication::default();
     let earlier = before.as_ref().filter(|_| keeps_rows).unwrap_or(&none);
-    let mut migrations = Migrations::find(options, connection, earlier, &mut publication, tables).await?;
+    let mut migrations =
+        Migrations::find(options, connection, &hidden, earlier, &mut publication, tables).await?;
     if let Some(offset) = positions.get(&options.publication_partition()) {
         upgrade::add_migrations(
             options,

@@ -40,7 +40,7 @@ pub(crate) async fn queue_snapshots(
             .chain(&current.strays)
             .filter(|stray| stray.table == *id);
         let own_changes = Vec::from_iter(own_changes.copied());
-        // No snapshot of a large table is possible without a key, and the log has all its inserts.
+        // Without a key, a snapshot would repeat the inserts, all of which the log has.
         let keeps_inserts = is_unknown
             && before.has_all_inserts
             && before.lists == current.lists

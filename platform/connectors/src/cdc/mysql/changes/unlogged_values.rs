@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use klamm_connect_runtime::topic_warnings::REWRITTEN_VALUES;
+use klamm_connect_runtime::topic_warnings::{LACKS_CHANGES, REWRITTEN_KEYS, REWRITTEN_VALUES};
 
 use super::super::definition::{Alteration, TableDefinition};
 use super::super::options::{MySqlOptions, originals};
@@ -133,8 +133,9 @@ impl ChangeProcessor {
                     .push(common.naming.stale_rows(name, REWRITTEN_VALUES));
             }
             return self.warn(format!(
-                "a migration may have changed the values of {column}, and the topic lacks that. The table has no key, or \
-                 the settings allow no snapshot of it"
+                "{LACKS_CHANGES} for {}: a migration may have changed the values of {column}. The table has no key, or the \
+                 settings allow no snapshot of it",
+                name.plain()
             ));
         }
         // A truncate event empties the copies of the table, so a change that is only possible gets none.
@@ -176,6 +177,10 @@ impl ChangeProcessor {
                  changed or deleted"
             ));
         } else if has_other_fields {
+            let naming = &options.common.naming;
+            if naming.skips("t") && !self.position.progress.awaits_first_snapshot(name) {
+                self.notices.push(naming.stale_rows(name, REWRITTEN_KEYS));
+            }
             self.warn(format!(
                 "the key of {plain} is no longer ({old_key}). Its earlier records stay in the topic under that key, even \
                  after their rows are changed or deleted"

@@ -74,7 +74,8 @@ impl ReplicationStream {
         found: &mut Publication,
         progress: &mut IncrementalProgress,
     ) -> Result<Vec<Record>, ConnectError> {
-        let mut migrations = Migrations::find(options, &mut self.catalog, before, found, tables).await?;
+        let mut migrations =
+            Migrations::find(options, &mut self.catalog, &self.hidden, before, found, tables).await?;
         for (id, (_, columns)) in &self.forms {
             let plain = columns.listed.iter().filter(|column| column.default.is_none());
             found
