@@ -1,4 +1,4 @@
-//! The group of the workers. [`ClusterState::duties`](super::state::ClusterState::duties) divides the work among its members.
+//! The group of the workers. [`ClusterState::assignments`](super::state::ClusterState::assignments) divides the work among its members.
 
 use bytes::Bytes;
 use klamm_client::group::{GroupProtocol, JoinedMember};

@@ -12,6 +12,7 @@ mod data_warnings;
 mod generations;
 mod group;
 mod herder;
+mod hosting;
 mod java;
 mod names;
 mod operations;
@@ -48,6 +49,7 @@ pub use self::accounts::{TaskAccount, task_accounts};
 pub use self::counts::ErrorTotals;
 pub use self::data_warnings::{DataWarning, data_warnings, rejected_updates};
 pub(crate) use self::group::WorkerMember;
+use self::hosting::Hosting;
 pub(crate) use self::operations::RestError;
 pub use self::options::Options;
 use self::shared::WorkerShared;
@@ -95,7 +97,13 @@ impl Worker {
             writer,
             sink_cluster: cluster.pooled(),
             cluster,
-            identity: format!("{} {:x} {:x}", options.worker, std::process::id(), unix_ms()),
+            identity: format!(
+                "{} {:x} {:x} {}",
+                options.worker,
+                std::process::id(),
+                unix_ms(),
+                Hosting::of(brokers.as_ref()).word()
+            ),
             options,
             brokers,
             state: Mutex::default(),

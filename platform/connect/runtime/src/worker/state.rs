@@ -373,6 +373,7 @@ impl ClusterState {
             let start = name
                 .bytes()
                 .fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+            let workers = super::hosting::suitable_workers(workers, connector.settings.contains_key(OWNER));
             let is_own = |at: usize| workers[start.wrapping_add(at) % workers.len()] == worker;
             let target = connector.target;
             if is_own(0) {
