@@ -108,8 +108,10 @@ impl Admin {
                     (copies(all.max(running)), copies(running))
                 }
             };
+            // On a single broker, Klamm gives a topic without a factor more replicas when the cluster grows.
+            let mut leaves_factor = topic.replication_factor.is_none() && copies == 1;
             loop {
-                topic.replication_factor = Some(copies);
+                topic.replication_factor = (!leaves_factor).then_some(copies);
                 let created = self
                     .create_topics(std::slice::from_ref(&topic), false)
                     .await?
@@ -119,6 +121,7 @@ impl Admin {
                 };
                 match error.code() {
                     Some(ErrorCode::TOPIC_ALREADY_EXISTS) => return Ok(()),
+                    Some(ErrorCode::INVALID_REPLICATION_FACTOR) if leaves_factor => leaves_factor = false,
                     // A broker that is down may be drained.
                     Some(ErrorCode::INVALID_REPLICATION_FACTOR) if copies > fewest => copies -= 1,
                     _ => return Err(error),

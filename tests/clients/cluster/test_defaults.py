@@ -75,6 +75,8 @@ def test_topics_without_a_chosen_factor_get_replicas_when_one_node_grows_to_thre
         nodes += [Klamm(**settings[node]) for node in (2, 3)]
         admin = AdminClient({"bootstrap.servers": first.bootstrap})
         eventually(lambda: placed(admin, "default") == placed(admin, "RESULT") == (3, 2), "three replicas", 120)
+        (offsets,) = (name for name in admin.list_topics(timeout=30).topics if "_RESULT_" in name and name.endswith("-offsets"))
+        eventually(lambda: placed(admin, offsets) == (3, 2), "three replicas of the query's offsets", 120)
         create(admin, NewTopic("later", 1))
         assert [placed(admin, topic) for topic in ("later", "chosen")] == [(3, 2), (1, 1)]
     finally:
