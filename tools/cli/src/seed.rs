@@ -153,7 +153,12 @@ impl Seed {
                 committed.map_err(self.at(format!("group {}", group.name)))?;
             }
             for Connector { name, config } in &self.connectors {
-                let server = Server::new(connect.as_deref().ok_or_else(|| missing("Connect"))?, None);
+                // `klamm sql` reads the same variable.
+                let user = std::env::var("KLAMM_HTTP_USER").ok();
+                let server = Server::new(
+                    connect.as_deref().ok_or_else(|| missing("Connect"))?,
+                    user.as_deref(),
+                );
                 let config = config
                     .iter()
                     .map(|(name, value)| (name.clone(), value.setting(&self.text)));
