@@ -73,6 +73,9 @@ def test_each_copy_has_the_rows_of_its_table_once_after_a_migration(postgres, en
 
 
 def test_another_primary_key_stops_the_sink_before_a_row_is_lost_and_its_remedy_works(connect, postgres, engine):
+    # The sink has to find that out by itself if the source's notice does not reach it.
+    settings = connect.ask("GET", "/connectors/copy/config")
+    connect.ask("PUT", "/connectors/copy/config", settings | {"klamm.stale.rows.accepted": "*"})
     eventually(lambda: differences(postgres, engine, ["rekeyed"]), {})
     postgres.sql("""BEGIN; UPDATE rekeyed SET views = 9; ALTER TABLE rekeyed DROP CONSTRAINT rekeyed_pkey, ADD PRIMARY KEY (id, name);
         INSERT INTO rekeyed VALUES (3, 'd', 4); COMMIT""", "shop")

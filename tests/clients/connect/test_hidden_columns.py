@@ -34,6 +34,16 @@ def test_a_column_stays_hidden_through_renames_while_the_connector_runs_or_is_st
     assert SECRET not in source.published()
 
 
+@only_postgres
+def test_the_lowest_value_of_a_hidden_replica_identity_is_in_no_offset(source):
+    source.sql(f"""CREATE TABLE t (a int, ssn int NOT NULL); CREATE UNIQUE INDEX by_ssn ON t (ssn);
+        ALTER TABLE t REPLICA IDENTITY USING INDEX by_ssn; INSERT INTO t VALUES (1, {SECRET})""")
+    source.start({MASK: "@.t.ssn"})
+    source.events(1)
+    source.stop()
+    assert SECRET not in source.published()
+
+
 def test_other_types_become_null_and_computed_columns_are_hidden_with_their_source(source):
     source.sql(f"""CREATE TABLE t (id int PRIMARY KEY, phone bigint NOT NULL, born date DEFAULT '2000-01-01', n int,
             near bigint GENERATED ALWAYS AS (phone + 1) STORED, twice int GENERATED ALWAYS AS (id * 2) STORED);
