@@ -5,12 +5,12 @@ import os
 import subprocess
 import urllib.request
 
+import https
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 from nodes import Cluster
 
-import https
 from broker import Klamm, klamm_binary, quiet_port, quorum_settings
 from client import eventually
 
