@@ -219,7 +219,7 @@ def test_clients(reader):
     assert "offset 3" in reader.through("-Q")
     reader.run("-L")
     reader.run("transactional.id")
-    reader.wait(reader.take("read_committed"), "debit 25\ncredit 25")
+    reader.wait(reader.take("consume payments"), "debit 25\ncredit 25")
     reader.run("aiokafka")
     reader.run("pandas")
 

@@ -82,8 +82,8 @@ final class ProcessCluster implements ClusterInstance {
         settings.put("unstable.api.versions.enable", "true");
         settings.put("klamm.internal.topics.protected", "false");
         settings.put("klamm.features", features());
-        // The tests count on Kafka's defaults, which do not follow the number of brokers.
-        settings.put("default.replication.factor", "1");
+        // The tests count on Kafka's defaults, which do not follow the number of brokers. A broker without a factor takes the controller's.
+        if (votes) settings.put("default.replication.factor", "1");
         settings.put("min.insync.replicas", "1");
         for (String part : List.of("admin", "connect", "registry", "sql")) settings.put("klamm." + part + ".listeners", "");
         if (protocol.startsWith("SASL")) configureLogins(settings, List.of(clients, controllers));
