@@ -44,6 +44,17 @@ def test_the_lowest_value_of_a_hidden_replica_identity_is_in_no_offset(source):
     assert SECRET not in source.published()
 
 
+@only_postgres
+@pytest.mark.parametrize("settings", [
+    {"column.excludes.list": "@.t.ssn"},
+    {"transforms.m.type": "org.apache.kafka.connect.transforms.MaskField$Value", "transforms.m.fields": "ssn"},
+])
+def test_a_setting_that_would_hide_nothing_is_refused(source, settings):
+    source.sql(TABLE)
+    with pytest.raises(Refused, match=next(iter(settings))):
+        source.start(settings)
+
+
 def test_other_types_become_null_and_computed_columns_are_hidden_with_their_source(source):
     source.sql(f"""CREATE TABLE t (id int PRIMARY KEY, phone bigint NOT NULL, born date DEFAULT '2000-01-01', n int,
             near bigint GENERATED ALWAYS AS (phone + 1) STORED, twice int GENERATED ALWAYS AS (id * 2) STORED);

@@ -75,6 +75,16 @@ def test_the_copies_are_told_of_another_key(source, migration):
     await_notice(source, "t", "its table")
 
 
+@only_postgres
+def test_the_copies_are_told_of_a_deletion_that_lacks_its_key(source):
+    source.sql("""CREATE TABLE t (id int PRIMARY KEY, v int NOT NULL UNIQUE); ALTER TABLE t REPLICA IDENTITY USING INDEX t_v_key;
+        INSERT INTO t VALUES (1, 5)""")
+    source.start()
+    source.events(1)
+    source.sql("DELETE FROM t")
+    await_notice(source, "t", "has lacked its key")
+
+
 @pytest.mark.parametrize("truncates", [False, True])
 def test_a_table_without_a_key_is_copied_again_only_behind_a_truncate_event(source, truncates):
     source.sql("CREATE TABLE t (v decimal(5, 1)); INSERT INTO t VALUES (1.4)")

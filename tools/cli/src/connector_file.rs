@@ -71,6 +71,16 @@ fn evident_syntax(text: &str) -> Option<FileSyntax> {
 
 fn from_properties(text: &str, name: &str) -> Result<Value, String> {
     let all = properties::parse(name, text.as_bytes())?;
+    // The last line would win, and publish what an earlier one hides.
+    let is_list = |setting: &str| setting.starts_with("column.") || setting.contains("clude.list");
+    for (at, set) in all.iter().enumerate().filter(|(_, set)| is_list(&set.name)) {
+        if (all[..at].iter()).any(|earlier| earlier.name == set.name && earlier.value != set.value) {
+            return Err(format!(
+                "{name}:{}: {} is set twice: put all items into one line, separated by commas",
+                set.line, set.name
+            ));
+        }
+    }
     // Kafka's parser of settings drops the blanks at the end of a value too.
     Ok(all.iter().map(|set| (&*set.name, set.value.trim_end())).collect())
 }
@@ -137,6 +147,15 @@ mod tests {
     use super::*;
 
     const FLAT: &str = "connector.class: a.B\npassword: 1.10\nhide: \"ssn\"  # private\nschemas: false\n";
+
+    #[test]
+    fn a_list_of_hidden_columns_in_two_lines_is_refused() {
+        let error = from_properties("column.exclude.list=t.a\ncolumn.exclude.list=t.b\n", "f").unwrap_err();
+        assert!(
+            error.starts_with("f:2: column.exclude.list is set twice"),
+            "{error}"
+        );
+    }
 
     fn parsed(text: &str, extension: &str) -> Result<Value, String> {
         let name = format!("users.{extension}");

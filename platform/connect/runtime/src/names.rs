@@ -199,6 +199,11 @@ fn unknown(name: &str, known: impl Iterator<Item = &'static str>) -> ConfigFindi
     let nearest = known
         .map(|known| (strsim::levenshtein(&lower, known), known))
         .min();
+    let hides = |known: &str| known.ends_with(".exclude.list") || known == "column.include.list";
+    if let Some((_, meant)) = nearest.filter(|(distance, known)| *distance <= 2 && hides(known)) {
+        let reason = format!("it would hide nothing; the nearest known name is {meant}");
+        return ConfigFinding::new(name, SupportLevel::Unsafe, reason);
+    }
     let reason = match nearest.filter(|(distance, _)| *distance <= lower.len() / 3) {
         Some((_, nearest)) => format!("it is ignored; the nearest known name is {nearest}"),
         None => "it is ignored".to_owned(),

@@ -14,6 +14,9 @@ pub const LOST_PARTITIONS: &str = "partitions of its table were dropped, detache
 pub const REWRITTEN_KEYS: &str = "an ALTER TABLE has replaced, rounded or padded a column of its table's key";
 /// The cause for rows whose values have changed without an event, in a table that cannot be read again.
 pub const REWRITTEN_VALUES: &str = "a migration has changed the values of its table, which gets no snapshot";
+/// The cause for a delete event that does not say which row it means.
+pub const KEYLESS_DELETION: &str =
+    "a deletion has lacked its key, which the table's replica identity does not include";
 /// The cause after a part of the database's log was lost.
 pub const MISSED_CHANGES: &str = "the connector has gone on after a gap in the changes";
 

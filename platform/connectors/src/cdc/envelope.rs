@@ -334,6 +334,16 @@ impl EnvelopeBuilder {
         }
     }
 
+    /// Adds a notice of stale rows, unless these records have one for the table.
+    pub(crate) fn add_notice(&self, cause: &str, records: &mut Vec<Record>) {
+        let is_own_notice = |record: &Record| {
+            matches!(record.notice.as_deref(), Some(SourceNotice::StaleRows(_))) && record.topic == self.topic
+        };
+        if !records.iter().any(is_own_notice) {
+            records.push(SourceNotice::StaleRows(cause.to_owned()).for_topic(self.topic.clone()));
+        }
+    }
+
     /// Builds the truncate event for the table, or a notice of stale rows if such events are skipped.
     pub(crate) fn truncate(&self, stamp: ChangeMetadata) -> Record {
         match self.naming.skips("t") {

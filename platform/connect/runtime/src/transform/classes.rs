@@ -180,13 +180,20 @@ fn review_list(
         };
         findings.extend(found.into_iter().map(|found| found.below(&prefix)));
     }
-    let ignored = |name| {
+    let ignored = |(name, value): (String, String)| {
+        // Its fields would be published.
+        let is_mask = name.rsplit('.').next() == Some("type") && value.contains("MaskField");
+        let verdict = if is_mask {
+            SupportLevel::Refused
+        } else {
+            SupportLevel::Unknown
+        };
         ConfigFinding::new(
             format!("{list}.{name}"),
-            SupportLevel::Unknown,
+            verdict,
             format!("{list} does not list it"),
         )
     };
-    findings.extend(unlisted.into_keys().map(ignored));
+    findings.extend(unlisted.into_iter().map(ignored));
     findings
 }

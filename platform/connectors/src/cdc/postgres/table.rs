@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::{Data, Kind, Record, Schema, Value};
+use klamm_connect_runtime::topic_warnings::KEYLESS_DELETION;
 use klamm_formats::postgres_time::ranges_in_utc;
 use klamm_protocol::Str;
 
@@ -389,6 +390,11 @@ impl CapturedTable {
         let (OldRow::Key(old) | OldRow::Whole(old)) = before else {
             return Ok(());
         };
+        // The columns of a replica identity's index are never null.
+        let is_left_out = |part: &ColumnField| matches!(old.get(part.at), Some(Cell::Null));
+        if matches!(before, OldRow::Key(_)) && self.key.iter().any(is_left_out) {
+            self.envelope.add_notice(KEYLESS_DELETION, records);
+        }
         let key = self.key(old, None)?;
         self.envelope
             .delete(key, self.row(old, None)?, self.stamp(origin), records);

@@ -304,7 +304,7 @@ impl ChangeProcessor {
         match from {
             Some(from) if is_of_tool(&from, &["_gho", "_new"]) && !is_copied => self.warn(format!(
                 "{plain} was replaced by {}, which is taken for a migration's copy with the same rows. If its rows \
-                 differ, the topic lacks that difference, and the signal execute-snapshot writes them",
+                 differ, the topic lacks that difference: empty the copies, and send the signal execute-snapshot",
                 from.plain()
             )),
             None if had_rows && !options.common.naming.skips("t") => return Some(TableEffect::Truncated(table)),
