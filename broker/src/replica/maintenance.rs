@@ -17,6 +17,9 @@ use crate::state_memory::{MemoryLimit, MemoryShare};
 /// Checkpoints are written at most this long after a sync.
 const SYNCED_CHECKPOINT_MS: u64 = 5_000;
 
+/// The size from which a deletion of some records closes the newest segment of a log.
+const SPLIT_BYTES_MIN: u64 = 1 << 20;
+
 /// The time between a deletion of records and the sync that makes it durable. A DeleteRecords may wait for that.
 const DELETED_FLUSH_MS: u64 = 1;
 
@@ -176,9 +179,11 @@ impl Partition {
     }
 
     /// Lets the bytes of deleted records leave the newest segment. A tier closes its segments itself, and coordinators
-    /// delete only records that later ones replace.
+    /// delete only records that later ones replace. A Fetch ends with its segment, so a small log that still has records is not split.
     pub(super) fn erase_deleted(&mut self, now_ms: i64, jobs: &mut Vec<IoJob>) {
-        if !self.is_tiered() && !is_internal(&self.topic) {
+        let is_empty = self.log.log_start_offset() == self.log.log_end_offset();
+        let is_worthwhile = is_empty || self.log.size_bytes() >= SPLIT_BYTES_MIN;
+        if is_worthwhile && !self.is_tiered() && !is_internal(&self.topic) {
             self.log.erase_deleted(now_ms, jobs);
         }
     }
