@@ -79,15 +79,17 @@ pub(crate) fn of_topic(
     safe_min_isr: usize,
 ) -> Vec<DescribedConfig> {
     let mut described = describe_topic(&cx.config.values, overrides);
-    describe_default(&mut described, MIN_ISR, safe_min_isr);
+    if !overrides.contains_key(MIN_ISR) {
+        describe_default(cx, &mut described, MIN_ISR, safe_min_isr);
+    }
     described.sort_by_key(|described| described.setting.name);
     described
 }
 
-/// Shows the value in force of a setting whose default follows the cluster.
-fn describe_default(described: &mut [DescribedConfig], name: &str, value: usize) {
+/// Shows the value in force of a setting whose default follows the cluster, unless the brokers have one.
+fn describe_default(cx: &Context, described: &mut [DescribedConfig], name: &str, value: usize) {
     let config = described.iter_mut().find(|config| config.setting.name == name);
-    if let Some(config) = config.filter(|config| config.source == Source::Default) {
+    if let Some(config) = config.filter(|_| cx.config.values.set(name).is_none()) {
         config.value = Some(value.to_string());
         for synonym in &mut config.synonyms {
             synonym.value.clone_from(&config.value);
@@ -121,8 +123,8 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
         Some(ConfigResource::Broker(Some(_))) if **name == *this.to_string() => {
             let mut described = describe_broker(&cx.config.values);
             let factor = cx.image.default_replication_factor();
-            describe_default(&mut described, "default.replication.factor", factor);
-            describe_default(&mut described, MIN_ISR, klamm_consensus::safe_min_isr(factor));
+            describe_default(cx, &mut described, "default.replication.factor", factor);
+            describe_default(cx, &mut described, MIN_ISR, klamm_consensus::safe_min_isr(factor));
             Ok(described)
         }
         // As in Kafka, the group need not exist.
