@@ -122,6 +122,10 @@ pub(crate) async fn sync_before_deletion(admin: &klamm_client::Admin, topics: &[
         {
             continue;
         }
+        // A standby's tables are those of its primary, which still has the topic.
+        if crate::standby_role::is_standby(admin).await {
+            return Ok(());
+        }
         let problem = match tables.sync(&topic, DELETION_SYNC_TIMEOUT).await {
             Ok(Ok(table)) if table.lag > 0 => {
                 format!("the table of {topic} has stopped before the topic's end")
