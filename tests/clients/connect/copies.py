@@ -254,6 +254,8 @@ def round_trip(connect, postgres, capture):
     connect.ask("PUT", "/connectors/exact/config", change_capture(postgres, "exact", **{
         "snapshot.mode": "initial_only", "table.include.list": ",".join(map(str, tables)), "decimal.handling.mode": "string",
         "interval.handling.mode": "string", "key.converter.schemas.enable": True, "value.converter.schemas.enable": True,
+        # Some values have no place in Debezium's schemas, and would stop the task.
+        "event.converting.failure.handling.mode": "warn",
     }))
     # The sink does not know the text of an hstore.
     left_out = [column.name for table in tables for column in table.columns if column.type.startswith("hstore")]

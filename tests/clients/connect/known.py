@@ -35,6 +35,8 @@ KNOWN = {
         lambda d: (d.place, d.name, d.ours, d.theirs) == ("source.payload", "snapshot", "false", None),
     "Before PostgreSQL 15, the id of BEGIN has the position of the first write there, and of the first change here":
         lambda d: d.capture.version < 15 and not d.table and d.name == "id" and str(d.ours).split(":")[0] == str(d.theirs).split(":")[0],
+    "Before PostgreSQL 18, changes lack generated columns. Here snapshots do too, or copies would keep stale values":
+        lambda d: d.capture.version < 18 and (d.op, d.name, d.ours) == ("r", "twice", "<missing>"),
     "Debezium reads a name as null in changes":
         lambda d: d.type == "name" and d.op != "r" and d.theirs is None,
     "Debezium reads a negative scale as a scale above 2000":

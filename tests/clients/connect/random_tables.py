@@ -162,7 +162,7 @@ class Table:
             UPDATE {self} SET step = step WHERE n IN (1, 4) AND {not self.is_nested};
             UPDATE {self} SET n = -1 WHERE n = 2;
             DELETE FROM {self} WHERE n = 3; COMMIT;
-            ALTER TABLE {self} ADD late int DEFAULT 7; {self.insert([2 * count])}"""
+            ALTER TABLE {self} ADD late int; {self.insert([2 * count])}"""
 
 
 @dataclass

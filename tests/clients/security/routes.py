@@ -64,8 +64,8 @@ def routers() -> set[Route]:
         for arguments in (_until_closed(code[call.end() :]) for call in calls):
             assert ports, f"{file} has routes: add its port to SOURCES"
             path, handlers = (part.strip() for part in arguments.split(",", 1))
-            if handlers == "methods":
-                handlers = re.findall(r"let methods = (.*);", code)[0]
+            if handlers.isidentifier():
+                handlers = next(iter(re.findall(rf"let {handlers} = (.*);", code)), handlers)
             if not path.startswith('"') and path not in LOOPS:
                 beside = "".join(_code(other) for other in file.parent.rglob("*.rs"))
                 path = re.findall(rf'const {path.split("::")[-1]}: &str = (".*");', beside)[0]
