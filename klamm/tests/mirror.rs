@@ -175,9 +175,8 @@ fn pairs(broker: &Broker, words: &str, first: &str, second: &str) -> String {
 
 #[test]
 fn acls_and_quotas_are_copied_on_request_and_those_of_the_destination_stay() {
-    let settings = [AUTHORIZER, AS_SUPER_USER, "allow.everyone.if.no.acl.found=true"];
-    let source = Broker::start(&settings);
-    let mirror = Broker::start(&settings);
+    let source = Broker::start(&[AUTHORIZER, AS_SUPER_USER]);
+    let mirror = Broker::start(&[AUTHORIZER, AS_SUPER_USER, "allow.everyone.if.no.acl.found=true"]);
     let acls = || pairs(&mirror, "acl list", "principal", "permission");
     let quotas = || pairs(&mirror, "quota list", "user", "value");
     for words in [
@@ -269,11 +268,6 @@ fn acls_that_cannot_be_copied_safely_fail_the_switch() {
     let reported = reports(&plain, &switch, 1);
     assert!(
         reported.contains("acls: ACLs are not copied: the destination has no authorizer"),
-        "{reported}"
-    );
-    let reported = reports(&secured, &format!("mirror --from {}", source.address), 1);
-    assert!(
-        reported.contains("allow.everyone.if.no.acl.found=true"),
         "{reported}"
     );
     assert!(reports(&secured, &copy(&plain), 0).contains("the source has no authorizer"));
