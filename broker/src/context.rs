@@ -163,6 +163,12 @@ pub(crate) struct ToController {
 }
 
 impl Context {
+    /// Whether this broker syncs the records that no second replica has before it commits them.
+    #[inline]
+    pub(crate) fn syncs_lone_commits(&self) -> bool {
+        self.config.syncs.is_enabled && !klamm_storage::bug::PlantedBug::UnsyncedCommit.is_on()
+    }
+
     pub(crate) fn new(
         now: Now,
         config: Arc<BrokerConfig>,

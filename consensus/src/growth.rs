@@ -5,23 +5,13 @@
 
 use klamm_storage::LogKey;
 
-use crate::controller::SAFE_REPLICAS;
-use crate::image::{MetadataImage, PartitionState, Topic};
+use crate::image::{MetadataImage, PartitionState, SAFE_REPLICAS, Topic};
 use crate::partition_index::target_replicas;
 use crate::record::TopicCreated;
 use crate::state_topics::is_topic_of_a_part;
 
 /// The most partitions of one leader that get replicas at a time.
 pub const GROWING_PARTITIONS_MAX: usize = 200;
-
-/// What the controller has to know of a broker in order to add replicas only where they fit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GrowthReport {
-    /// The bytes that further replicas may take on this broker.
-    pub room_bytes: u64,
-    /// Some of the [growing partitions](MetadataImage::growing_partitions) that it leads, each with the bytes of its log.
-    pub partitions: Vec<(LogKey, u64)>,
-}
 
 impl MetadataImage {
     /// The partitions of topics that follow the cluster, and that have fewer replicas than its brokers and `factor_max` allow. Replicas that are being

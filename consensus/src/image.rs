@@ -105,6 +105,9 @@ pub(crate) struct RarePartitionFields {
     pub(crate) directories: Vec<(BrokerId, Uuid)>,
 }
 
+/// The replicas of a topic without a chosen factor, if the cluster has as many brokers.
+pub const SAFE_REPLICAS: usize = 3;
+
 /// The safe default of `min.insync.replicas` for so many replicas: the partition takes records while one of them is down.
 pub fn safe_min_isr(replicas: usize) -> usize {
     if replicas > 2 { 2 } else { 1 }

@@ -48,13 +48,13 @@ pub use api_error::ApiError;
 pub use applied::{MetadataFailure, PublishedImage};
 pub use backup::{BackupChanged, BackupsImage, InheritedTier, TAKEN_OVER, TiersInherited};
 pub use bootstrap::{BootstrapError, BootstrapMetadata};
-pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_REPLICAS, TopicDefaults};
+pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, TopicDefaults};
 pub use download::SnapshotChunkRequest;
 pub use follower::{LogContent, LogFetchResponse, MetadataFollower};
-pub use growth::{GROWING_PARTITIONS_MAX, GrowthReport};
+pub use growth::GROWING_PARTITIONS_MAX;
 pub use image::{
     Broker, ConfigResource, Endpoint, ImageChange, LOSS_EPOCH_STEP, MetadataDelta, MetadataImage, NO_LEADER,
-    PartitionState, Topic, Voter, safe_min_isr,
+    PartitionState, SAFE_REPLICAS, Topic, Voter, safe_min_isr,
 };
 pub use lease::{LEASE_FEATURE, SESSION_HEARTBEATS, lease_feature_level, lease_ms};
 pub use min_isr::MIN_ISR_FEATURE;
@@ -69,8 +69,8 @@ pub use recovery::{QuorumRecovery, RETIRED_DIRECTORIES, RecoveryError, stored_im
 pub use replay::replay;
 pub use replay_error::ReplayError;
 pub use reports::{
-    COMMIT_SYNC_FEATURE, LogSummary, REPORTED_EPOCHS_MAX, REPORTS_FEATURE, REPORTS_MAX, ReplicaReport,
-    ReplicaState, SyncedRun,
+    COMMIT_SYNC_FEATURE, GrowthReport, LogSummary, REPORTED_EPOCHS_MAX, REPORTS_FEATURE, REPORTS_MAX,
+    ReplicaReport, ReplicaState, SyncedRun,
 };
 pub use request::{
     BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ConfigEdit, ConfigEdits, ConfigOp,

@@ -130,3 +130,12 @@ impl SyncedRun {
 
 /// A replica's log, and its broker.
 pub(crate) type ReportedLog<'a> = (BrokerId, &'a LogSummary);
+
+/// What the controller has to know of a broker in order to add replicas only where they fit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GrowthReport {
+    /// The bytes that further replicas may take on this broker.
+    pub room_bytes: u64,
+    /// Some of the [growing partitions](crate::MetadataImage::growing_partitions) that it leads, each with the bytes of its log.
+    pub partitions: Vec<(LogKey, u64)>,
+}

@@ -7,9 +7,8 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::api_error::ApiError;
 use crate::backup::BackupChanged;
-use crate::growth::GrowthReport;
 use crate::image::{ConfigResource, Configs, Endpoint, PartitionState};
-use crate::reports::{ReplicaReport, SyncedRun};
+use crate::reports::{GrowthReport, ReplicaReport, SyncedRun};
 use crate::security::{SecurityRequest, SecurityResponse};
 use crate::tiers::TierChange;
 

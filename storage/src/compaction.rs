@@ -31,6 +31,7 @@ use klamm_protocol::record::{Batch, BatchHeader};
 use self::filter::{
     AbortedByMarker, BatchRetention, CompactionFilter, OffsetMap, TombstoneExpiry, by_marker,
 };
+use crate::aborted_index::AbortedIndex;
 use crate::bug::PlantedBug;
 use crate::check::BatchRules;
 pub(crate) use crate::files::COMPACTED_FILE;
@@ -47,7 +48,7 @@ use crate::segment::{
 };
 use crate::sidecars::{SegmentExtent, SegmentLayout};
 use crate::sys::{File, Fs, Mode, shortage};
-use crate::transactions::{self, AbortedIndex, TxnIndexChecksum};
+use crate::transactions::{self, TxnIndexChecksum};
 
 /// Batches are read, and collected for writing, in chunks of about this size.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -7,6 +7,7 @@
 //! Read on in [`log`], then in `recovery` for the start after a crash, and in [`log_dir`] for the directory of all
 //! logs.
 
+mod aborted_index;
 pub mod backup;
 pub mod bug;
 mod check;

@@ -26,7 +26,6 @@ use crate::log_dirs::LogDirs;
 use crate::metadata::cluster::{COMMON_FEATURES, is_alone};
 use crate::metadata::refusal;
 use crate::replica::Replicas;
-use crate::replica::commit_syncs::syncs_lone_commits;
 
 /// How long to wait for the controller's response before the registration is repeated.
 const TIMEOUT_MS: u64 = 10_000;
@@ -204,7 +203,10 @@ impl Registration {
                         .is_some()
                         .then(|| (Str::from(AUTHORIZER_FEATURE), 0, 0)),
                 )
-                .chain(syncs_lone_commits(cx).then(|| (Str::from(COMMIT_SYNC_FEATURE), 0, 0)))
+                .chain(
+                    cx.syncs_lone_commits()
+                        .then(|| (Str::from(COMMIT_SYNC_FEATURE), 0, 0)),
+                )
                 .chain([
                     (Str::from(LEASE_FEATURE), 0, lease_level),
                     (

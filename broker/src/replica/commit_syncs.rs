@@ -6,7 +6,6 @@
 //! that no client waits for go to `paced_syncs`, where more of them share a sync.
 
 use klamm_storage::LogKey;
-use klamm_storage::bug::PlantedBug;
 
 use crate::base::ids::Waiter;
 use crate::context::Context;
@@ -19,12 +18,6 @@ use crate::waiting::{WaitLimit, WaitTarget};
 /// After this time, a request that waits for acknowledged records goes on with the high watermark as it is.
 const COMMIT_TIMEOUT_MS: u64 = 5_000;
 
-/// Whether this broker syncs the records that no second replica has before it commits them.
-#[inline]
-pub(crate) fn syncs_lone_commits(cx: &Context) -> bool {
-    cx.config.syncs.is_enabled && !PlantedBug::UnsyncedCommit.is_on()
-}
-
 impl Partition {
     /// Whether this leader commits records that no second replica has. A replica that a reassignment adds is none yet:
     /// no election waits for it.
@@ -36,7 +29,7 @@ impl Partition {
     /// Whether written records need a sync before they are committed.
     #[inline]
     pub(crate) fn needs_commit_sync(&self, cx: &Context) -> bool {
-        self.commits_alone() && self.log.recovery_point() < self.log.written_end() && syncs_lone_commits(cx)
+        self.commits_alone() && self.log.recovery_point() < self.log.written_end() && cx.syncs_lone_commits()
     }
 
     /// Whether a follower has to sync its log before it reports its end. The only replica that a reassignment leaves does so
@@ -44,7 +37,7 @@ impl Partition {
     pub(super) fn takes_over_alone(&self, cx: &Context, leader_high_watermark: i64) -> bool {
         self.target_replicas() == 1
             && self.log.log_end_offset() >= leader_high_watermark
-            && syncs_lone_commits(cx)
+            && cx.syncs_lone_commits()
     }
 
     fn begin_commit_sync(&mut self, cx: &mut Context) {

@@ -7,7 +7,6 @@ use klamm_protocol::ids::BrokerId;
 use klamm_storage::bug::PlantedBug;
 
 use crate::context::Context;
-use crate::replica::commit_syncs::syncs_lone_commits;
 
 /// A follower whose disk is full leaves the ISR after this time, if it lacks records: it will not get them soon.
 const FULL_LAG_MS: u64 = 1_000;
@@ -110,7 +109,7 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
         now_ms: cx.now.elapsed_ms,
         lag_ms: cx.config.cluster.replica_lag_ms,
         is_held: cx.holds_watermarks,
-        syncs_lone_commits: syncs_lone_commits(cx),
+        syncs_lone_commits: cx.syncs_lone_commits(),
         epoch_of: &epoch_of,
         has_space: &has_space,
     })

@@ -25,7 +25,7 @@ mod append;
 mod background_syncs;
 mod backup_cut;
 mod closing;
-pub(crate) mod commit_syncs;
+mod commit_syncs;
 mod compaction_delay;
 pub(crate) mod durability;
 mod faults;

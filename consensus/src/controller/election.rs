@@ -144,6 +144,16 @@ fn best<'a>(logs: impl Iterator<Item = ReportedLog<'a>>) -> Option<ReportedLog<'
     logs.min_by_key(|(_, log)| Reverse(log.rank()))
 }
 
+/// How recently the controller has heard from a broker, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Responsiveness {
+    Prompt,
+    /// It has missed two heartbeats, or has sent none to this controller yet.
+    Late,
+    /// It has missed all heartbeats of the session that its leases rely on.
+    Silent,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

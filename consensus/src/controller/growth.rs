@@ -9,9 +9,10 @@ use klamm_protocol::CollectMap;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::LogKey;
 
+use super::DecisionBuilder;
 use super::placement::{UsableBroker, usable_brokers};
-use super::{DecisionBuilder, SAFE_REPLICAS};
 use crate::growth::GROWING_PARTITIONS_MAX;
+use crate::image::SAFE_REPLICAS;
 use crate::image::{MetadataImage, PartitionState, Topic};
 use crate::partition_index::target_replicas;
 use crate::replica_counts::ReplicaCounts;

@@ -36,12 +36,12 @@ use std::sync::Arc;
 
 pub(crate) use backlog::{Departure, StepBudget, Sweep};
 pub use collision::hide_colliding_topic;
+use election::Responsiveness;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::bug::PlantedBug;
 use partition::{LeaderCandidates, PartitionChange};
 pub(crate) use parts::RequestParts;
-use sessions::Responsiveness;
 pub(crate) use sessions::{BrokerSessions, FenceCause};
 
 use crate::api_error::ApiError;
@@ -62,8 +62,6 @@ pub(crate) const PRODUCER_ID_BLOCK: i32 = 1_000;
 pub const MIRROR_SOURCE: &str = "klamm.mirror.source";
 /// The cluster-wide setting with the ids of the drained brokers.
 pub const DRAINED_BROKERS: &str = "klamm.drained.brokers";
-/// The replicas of a topic without a chosen factor, if the cluster has as many brokers.
-pub const SAFE_REPLICAS: usize = 3;
 /// Producer ids in a region. Every cluster begins in the first one.
 pub const PRODUCER_ID_REGION: i64 = 1 << 40;
 /// How many regions there are.

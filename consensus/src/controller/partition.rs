@@ -3,8 +3,7 @@
 
 use klamm_protocol::ids::{BrokerId, TopicId};
 
-use super::election::LeaderKind;
-use super::sessions::Responsiveness;
+use super::election::{LeaderKind, Responsiveness};
 use crate::image::{LOSS_EPOCH_STEP, NO_LEADER, PartitionState, RarePartitionFields};
 use crate::min_isr::MinIsr;
 

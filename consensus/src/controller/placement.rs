@@ -9,8 +9,9 @@ use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{CollectMap, ErrorCode};
 
 use super::cordon::is_cordoned;
-use super::{DRAINED_BROKERS, DecisionBuilder, SAFE_REPLICAS};
+use super::{DRAINED_BROKERS, DecisionBuilder};
 use crate::api_error::ApiError;
+use crate::image::SAFE_REPLICAS;
 use crate::image::{Broker, ConfigResource, MetadataImage, PartitionState, Topic};
 use crate::partition_index::target_replicas;
 use crate::replica_counts::{BrokerCounts, ReplicaCounts};

@@ -9,13 +9,11 @@ use std::collections::BTreeMap;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::LogKey;
 
-use super::SAFE_REPLICAS;
 use super::backlog::Backlog;
-use super::election::ElectionWait;
-use crate::growth::GrowthReport;
-use crate::image::MetadataImage;
+use super::election::{ElectionWait, Responsiveness};
+use crate::image::{MetadataImage, SAFE_REPLICAS};
 use crate::lease::{SESSION_HEARTBEATS, backdated_ticks_max};
-use crate::reports::LogSummary;
+use crate::reports::{GrowthReport, LogSummary};
 use crate::revisions::SpareTopics;
 
 /// A broker has this many ticks for a heartbeat after its connection closed.
@@ -74,16 +72,6 @@ impl OpenElection {
         let own = self.logs.iter().find(|(reporter, _)| *reporter == broker);
         own.map(|(_, log)| log.as_ref())
     }
-}
-
-/// How recently the controller has heard from a broker, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Responsiveness {
-    Prompt,
-    /// It has missed two heartbeats, or has sent none to this controller yet.
-    Late,
-    /// It has missed all heartbeats of the session that its leases rely on.
-    Silent,
 }
 
 /// Why a broker's session ends.

@@ -4,7 +4,7 @@ use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{Str, Uuid};
 
 use super::{MetadataStateMachine, RecoveredState};
-use crate::controller::SAFE_REPLICAS;
+use crate::image::SAFE_REPLICAS;
 use crate::image::{MetadataDelta, MetadataImage, Voter};
 use crate::quorum::LogEntry;
 use crate::record::{ClusterFormed, MetadataRecord};

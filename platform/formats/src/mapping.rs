@@ -80,18 +80,6 @@ impl SchemaMapping {
         let definition = index_of(schema).and_then(|index| self.definitions.get(index));
         definition.unwrap_or(schema)
     }
-
-    /// Expands a schema to a plain Connect schema, without references and marks.
-    ///
-    /// # Errors
-    /// Fails if the schema is recursive or too large.
-    pub fn tree(&self, schema: &Schema) -> Result<Schema, String> {
-        crate::plain::whole_tree(self, schema).ok_or_else(|| {
-            format!(
-                "a record in it contains itself, or it has more than {DEPTH_MAX} levels or {NODES_MAX} parts"
-            )
-        })
-    }
 }
 
 /// The index of the definition that a schema stands for.

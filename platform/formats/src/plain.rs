@@ -255,7 +255,7 @@ impl<'a> Expansion<'a> {
 }
 
 /// The plain schema of all values of a schema that is no larger than a tree may be; `None` for any other schema.
-pub(crate) fn whole_tree(mapping: &SchemaMapping, schema: &Schema) -> Option<Schema> {
+fn whole_tree(mapping: &SchemaMapping, schema: &Schema) -> Option<Schema> {
     fn has_json(conversion: &Conversion) -> bool {
         match conversion {
             Conversion::Json(_) => true,
@@ -265,4 +265,18 @@ pub(crate) fn whole_tree(mapping: &SchemaMapping, schema: &Schema) -> Option<Sch
     }
     let (tree, conversion) = Expansion::run(mapping, schema, &BTreeSet::new());
     (!has_json(&conversion)).then_some(tree)
+}
+
+impl SchemaMapping {
+    /// Expands a schema to a plain Connect schema, without references and marks.
+    ///
+    /// # Errors
+    /// Fails if the schema is recursive or too large.
+    pub fn tree(&self, schema: &Schema) -> Result<Schema, String> {
+        whole_tree(self, schema).ok_or_else(|| {
+            format!(
+                "a record in it contains itself, or it has more than {DEPTH_MAX} levels or {NODES_MAX} parts"
+            )
+        })
+    }
 }

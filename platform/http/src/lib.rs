@@ -54,6 +54,7 @@ pub use metrics::response_counts;
 pub use remote::{ActingUser, RemoteLogins, RemoteUser};
 pub use server::{HttpServer, OpenError};
 pub use service::Peer;
+pub use service::TokenOpener;
 pub use sessions::{SessionAuth, SessionFuture};
 pub use tls::{Tls, TlsError, key_statuses, renew_keys};
 pub use users::{MonitoringOnly, User, Users};
@@ -69,9 +70,6 @@ pub struct Settings {
     /// Users for basic authentication. With any, every client has to log in.
     pub users: Option<Users>,
 }
-
-/// Changes the `Authorization` header of a request.
-pub type TokenOpener = Arc<dyn Fn(&mut axum::http::request::Parts) + Send + Sync>;
 
 /// A platform service: its routes, limits and shutdown hooks. Creating one costs almost nothing: its work begins with
 /// the first request.

@@ -49,7 +49,7 @@ pub(crate) struct ServerState {
     pub refuse: fn(StatusCode, &str) -> Response<Body>,
     pub limits: Limits,
     pub probes: &'static [&'static str],
-    pub open_token: Option<crate::TokenOpener>,
+    pub open_token: Option<TokenOpener>,
     pub users: Option<Users>,
     /// Those, and the users whose login makes no other necessary.
     pub accepted_users: Option<Users>,
@@ -545,3 +545,6 @@ fn strip_bom(body: Body) -> Body {
         })
     }))
 }
+
+/// Changes the `Authorization` header of a request.
+pub type TokenOpener = Arc<dyn Fn(&mut Parts) + Send + Sync>;

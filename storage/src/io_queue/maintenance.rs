@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::job::{FailedJobKind, IoJobError, IoOutcome, IoWork};
+use crate::aborted_index::AbortedIndex;
 use crate::bug::PlantedBug;
 use crate::check::LogDamage;
 use crate::files::{EPOCHS_FILE, PartitionDir, RECOVERY_BOUND_FILE};
@@ -22,7 +23,7 @@ use crate::sealed::{self, SealedSegments};
 use crate::segment::{self, BELOW_START, LOG, SNAPSHOT, Segment, ignore_not_found};
 use crate::sidecars::{self, SegmentExtent, SegmentInfo};
 use crate::sys::{self, File, Fs, Mode, Shortage, shortage};
-use crate::transactions::{AbortedIndex, TxnIndexChecksum};
+use crate::transactions::TxnIndexChecksum;
 use crate::{index, start, transactions};
 
 /// Makes segments durable, with the small files that must be durable with them.

@@ -9,6 +9,7 @@ use klamm_protocol::record::Batch;
 
 use super::{Log, LogPhase};
 use crate::LogKey;
+use crate::aborted_index::AbortedIndex;
 use crate::bug::PlantedBug;
 pub(crate) use crate::check::SegmentError;
 use crate::index::{TimeIndex, TimestampOffset};
@@ -20,7 +21,7 @@ use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent, is_time_of, start_positi
 use crate::sys::{Fs, Mode};
 use crate::tail::TailRead;
 use crate::tier::Tier;
-use crate::transactions::{AbortedIndex, AbortedTransaction};
+use crate::transactions::AbortedTransaction;
 
 /// At most this much of a batch is inflated to find a record by its time. For a larger batch, the look-up
 /// returns the batch's first offset.

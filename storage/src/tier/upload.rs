@@ -13,6 +13,7 @@ use super::format::{IndexEntry, ObjectName, TierPointer};
 use super::object::{ObjectBuilder, PendingBlocks};
 use super::{Tier, TierError};
 use crate::ReadError;
+use crate::aborted_index::AbortedIndex;
 use crate::files::COMPACTED_FILE;
 use crate::log::read::SegmentError;
 use crate::producers::{EndedTransaction, ProducerStateManager};
@@ -21,7 +22,6 @@ use crate::scan::Scanner;
 use crate::segment::{self, SNAPSHOT};
 use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent, start_position};
 use crate::sys::{self, Fs, Mode};
-use crate::transactions::AbortedIndex;
 
 /// An object ends with the batch that makes it this large. A store charges for each write, and an upload has the
 /// object in memory.

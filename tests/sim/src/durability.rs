@@ -30,7 +30,7 @@ const SHAPES: [(Layout, bool); 5] = [
     (Layout::THREE, true),
 ];
 
-type Waited = Result<(), &'static str>;
+type StepResult = Result<(), &'static str>;
 
 /// Runs a seed.
 pub fn run(options: &Options) -> Outcome {
@@ -67,7 +67,7 @@ pub fn run(options: &Options) -> Outcome {
     })
 }
 
-fn cut_and_audit(run: &mut Run, layout: &Layout, grows: bool) -> Waited {
+fn cut_and_audit(run: &mut Run, layout: &Layout, grows: bool) -> StepResult {
     let writers = [
         run.spawn("idempotent", |client| Box::pin(replicated::write(client, true))),
         run.spawn("plain", |client| Box::pin(replicated::write(client, false))),
@@ -100,7 +100,7 @@ fn cut_and_audit(run: &mut Run, layout: &Layout, grows: bool) -> Waited {
 }
 
 /// Cuts the power of one machine while records are being written, once the cluster has recovered from the previous cut.
-fn cut_one_machine(run: &mut Run) -> Waited {
+fn cut_one_machine(run: &mut Run) -> StepResult {
     step_until(run, "all replicas", is_whole)?;
     let acked = |run: &Run| run.shared.borrow().checker.replicated.acked;
     let goal = acked(run) + 10;
@@ -140,7 +140,7 @@ fn any_broker(run: &Run) -> HostId {
     world.random.below(brokers)
 }
 
-fn pass_up_to_us(run: &mut Run, most_us: u64) -> Waited {
+fn pass_up_to_us(run: &mut Run, most_us: u64) -> StepResult {
     let mut world = run.shared.borrow();
     let until_us = world.now_us + world.random.between(0, most_us);
     drop(world);

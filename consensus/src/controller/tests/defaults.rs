@@ -3,8 +3,8 @@
 use klamm_storage::LogKey;
 
 use super::*;
-use crate::growth::GrowthReport;
 use crate::min_isr::MIN_ISR_FEATURE;
+use crate::reports::GrowthReport;
 use crate::reports::{COMMIT_SYNC_FEATURE, SyncedRun};
 use crate::snapshot::{decode_image, encode_image};
 use crate::tests::AnyConfig;

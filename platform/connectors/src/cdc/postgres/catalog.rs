@@ -2,9 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::publication::inserts_name;
-use super::server::{FIRST_USER_ID, id_array};
+use klamm_connect_runtime::ConnectError;
+
+use crate::cdc::filters::digest;
 use crate::postgres::{Connection, PgError, Row, literal};
+
+/// PostgreSQL's own objects have lower ids.
+pub(crate) const FIRST_USER_ID: u32 = 16384;
 
 /// The planner overrates these queries, and would take longer to compile than to run them.
 const WITHOUT_JIT: &str = "SET LOCAL jit = off; ";
@@ -200,4 +204,22 @@ pub(crate) async fn table_names(connection: &mut Connection) -> Result<Vec<(Stri
     );
     let rows = connection.rows(&query).await?;
     Ok(rows.iter().map(|row| (row.text(0), row.text(1) == "t")).collect())
+}
+
+/// The name of the inserts publication. PostgreSQL cuts names off after 63 bytes.
+pub(crate) fn inserts_name(main: &str) -> String {
+    match main.len() {
+        ..=55 => format!("{main}_inserts"),
+        _ => format!("klamm_{}_inserts", digest(main)),
+    }
+}
+
+/// The expression for an array of object ids.
+pub(crate) fn id_array<'a>(ids: impl IntoIterator<Item = &'a u32>) -> String {
+    let ids = Vec::from_iter(ids.into_iter().map(u32::to_string));
+    format!("'{{{}}}'::oid[]", ids.join(","))
+}
+
+pub(crate) fn tables_changed_error() -> ConnectError {
+    ConnectError::Unavailable("a migration has changed the tables while the task started".to_owned())
 }

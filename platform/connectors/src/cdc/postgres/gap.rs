@@ -9,9 +9,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::digests::TableDigests;
+use super::digests::{TableDigest, TableDigests};
 use super::position::{SourceOffset, WalIdentity};
-use super::upgrade;
 use crate::cdc::filters::digest;
 
 /// The state of a slot.
@@ -283,7 +282,7 @@ impl Publication {
         };
         Some(Publication {
             digests: match &offset["digests"] {
-                Json::Null => upgrade::digests(offset),
+                Json::Null => earlier_digests(offset),
                 digests => nested(digests),
             },
             outdated: nested(&offset["outdated"]),
@@ -455,6 +454,33 @@ impl Publication {
             .iter()
             .filter(|(table, id)| self.tables.get(table) != Some(id) && !has_moved(table));
         changed.map(|(table, _)| *table).collect()
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredColumns {
+    names: BTreeMap<u32, Vec<Option<u16>>>,
+    unsent: BTreeMap<u32, BTreeSet<usize>>,
+}
+
+/// The digests from the files and names that a state of release 0.6.0 has. They lack types and labels.
+fn earlier_digests(offset: &Json) -> TableDigests {
+    let storage: BTreeMap<u32, (u32, u32)> = nested(&offset["storage"]);
+    let mut columns: StoredColumns = nested(&offset["columns"]);
+    let digest = |(id, (file, version))| {
+        let digest = TableDigest {
+            file,
+            version,
+            names: columns.names.remove(&id)?,
+            unsent: columns.unsent.remove(&id).unwrap_or_default(),
+            ..TableDigest::default()
+        };
+        Some((id, digest))
+    };
+    TableDigests {
+        tables: storage.into_iter().filter_map(digest).collect(),
+        ..TableDigests::default()
     }
 }
 

@@ -296,7 +296,7 @@ impl HiddenColumns {
                 .iter()
                 .position(|known| known.name.as_ref() == Some(&column.name));
             // Outside a transaction, a migration may come between the queries.
-            let at = at.ok_or_else(super::start::tables_changed_error)?;
+            let at = at.ok_or_else(catalog::tables_changed_error)?;
             column.hiding = table.reasons[at].as_ref().and_then(|reason| rules.hiding(reason));
         }
         Ok(columns)

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_connect_runtime::ConnectError;
 
+use super::catalog::{FIRST_USER_ID, id_array, inserts_name};
 use super::gap::Publication;
 use super::locks::{self, Outcome};
 use super::options::PostgresOptions;
 use super::server;
-use crate::cdc::filters::digest;
 use crate::jdbc::{TableId, quoted};
 use crate::postgres::{Connection, PgError, literal};
 
@@ -61,14 +61,6 @@ impl IdentityFault {
     }
 }
 
-/// The name of the inserts publication. PostgreSQL cuts names off after 63 bytes.
-pub(crate) fn inserts_name(main: &str) -> String {
-    match main.len() {
-        ..=55 => format!("{main}_inserts"),
-        _ => format!("klamm_{}_inserts", digest(main)),
-    }
-}
-
 /// The faults of all tables under a publication, or under the one that the connector would create. A partitioned table
 /// has those of its partitions.
 pub(crate) async fn identity_faults(
@@ -95,7 +87,7 @@ pub(crate) async fn identity_faults(
          AND (relkind = 'r' OR relkind = 'p' AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid)) \
          AND (relreplident <> 'f' AND indrelid IS NULL OR g.attname IS NOT NULL) ORDER BY 5, 2",
         literal(publication),
-        server::FIRST_USER_ID
+        FIRST_USER_ID
     );
     let mut faults = BTreeMap::new();
     for row in connection.rows(&query).await? {
@@ -308,7 +300,7 @@ async fn listed_but_uncaptured(
         "SELECT nspname, relname FROM pg_publication_rel JOIN pg_class c ON c.oid = prrelid \
          JOIN pg_namespace n ON n.oid = relnamespace WHERE prpubid = {} AND prrelid = ANY ({})",
         current.id,
-        server::id_array(uncaptured)
+        id_array(uncaptured)
     );
     let rows = connection.rows(&query).await?;
     let tables = rows.iter().map(|row| TableId {
@@ -329,7 +321,7 @@ async fn partitions_that_reject_updates(
     let query = format!(
         "SELECT oid FROM pg_class WHERE relispartition AND pg_partition_root(oid) IN \
          (SELECT pg_partition_root(id) FROM unnest({}) id)",
-        server::id_array(published)
+        id_array(published)
     );
     let rows = connection.rows(&query).await?;
     Ok(rows.iter().filter_map(|row| row.text(0).parse().ok()).collect())

@@ -7,13 +7,14 @@ use std::str::FromStr;
 use klamm_connect_runtime::ConnectError;
 use klamm_protocol::CollectMap;
 
+use super::catalog::{FIRST_USER_ID, inserts_name};
 use super::gap::{OTHERS_MAX, Publication, Restriction, SlotLoss, SlotState, WalHistory};
 use super::mapping::{Column, Columns};
 use super::options::PostgresOptions;
 use super::partitions::{self, CandidateTable};
 use super::pgoutput::RelationColumn;
 use super::position::{WalIdentity, XidSnapshot};
-use super::publication::{COMMENT, inserts_name};
+use super::publication::COMMENT;
 use super::table::CapturedTable;
 use super::{catalog, lookup};
 use crate::cdc::filters::digest;
@@ -32,9 +33,6 @@ const PARTITION_NAMES_MAX: usize = 5000;
 
 /// The oldest supported `server_version_num`.
 const VERSION_MIN: u32 = 130_000;
-
-/// PostgreSQL's own objects have lower ids.
-pub(crate) const FIRST_USER_ID: u32 = 16384;
 
 /// How often opening a view is tried on a standby whose replay never pauses.
 const VIEW_TRIES: u32 = 50;
@@ -410,12 +408,6 @@ pub(crate) async fn chunk_key(
         return Ok(Vec::new());
     }
     Ok(rows.iter().map(|row| (row.text(0), row.text(1))).collect())
-}
-
-/// The expression for an array of object ids.
-pub(crate) fn id_array<'a>(ids: impl IntoIterator<Item = &'a u32>) -> String {
-    let ids = Vec::from_iter(ids.into_iter().map(u32::to_string));
-    format!("'{{{}}}'::oid[]", ids.join(","))
 }
 
 /// The value of an expression.

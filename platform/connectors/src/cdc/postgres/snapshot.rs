@@ -79,7 +79,7 @@ impl Snapshot {
         hidden.review(options, &mut connection, &present).await?;
         if publication.has_all_inserts && present != tables {
             // The stream would skip a new table's inserts as copied.
-            return Err(super::start::tables_changed_error());
+            return Err(super::catalog::tables_changed_error());
         }
         if options.common.streams_changes && !options.manages(publication) {
             let published = server::publication(&mut connection, &options.publication, &present).await?;

@@ -11,6 +11,7 @@ use klamm_connect_runtime::topic_warnings::{
 };
 use serde_json::Value as Json;
 
+use super::catalog::tables_changed_error;
 use super::gap::{self, Gap, MisnamedChange, Publication, SlotState};
 use super::hidden::HiddenColumns;
 use super::locks::{self, Outcome};
@@ -305,10 +306,6 @@ fn clear_copied(publication: &mut Publication, tables: &[(u32, TableId)], progre
     };
     publication.outdated.retain(|id| !is_copied(id));
     publication.placeholders.retain(|id, _| !is_copied(id));
-}
-
-pub(crate) fn tables_changed_error() -> ConnectError {
-    ConnectError::Unavailable("a migration has changed the tables while the task started".to_owned())
 }
 
 /// Fails on a gap, unless it is to be repaired.

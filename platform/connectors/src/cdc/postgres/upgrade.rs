@@ -1,12 +1,11 @@
 //! Converts the state of a publication that release 0.6.0, or an earlier one, has stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use klamm_connect_runtime::ConnectError;
-use serde::Deserialize;
 use serde_json::Value as Json;
 
-use super::digests::{Migration, TableDigest, TableDigests};
+use super::digests::Migration;
 use super::gap::{Publication, nested};
 use super::migrations::Migrations;
 use super::options::PostgresOptions;
@@ -14,33 +13,6 @@ use super::server::{self, ColumnSelection};
 use crate::cdc::types::UnknownTypeMode;
 use crate::jdbc::TableId;
 use crate::postgres::Connection;
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StoredColumns {
-    names: BTreeMap<u32, Vec<Option<u16>>>,
-    unsent: BTreeMap<u32, BTreeSet<usize>>,
-}
-
-/// The digests from the files and names that such a state has. They lack types and labels.
-pub(crate) fn digests(offset: &Json) -> TableDigests {
-    let storage: BTreeMap<u32, (u32, u32)> = nested(&offset["storage"]);
-    let mut columns: StoredColumns = nested(&offset["columns"]);
-    let digest = |(id, (file, version))| {
-        let digest = TableDigest {
-            file,
-            version,
-            names: columns.names.remove(&id)?,
-            unsent: columns.unsent.remove(&id).unwrap_or_default(),
-            ..TableDigest::default()
-        };
-        Some((id, digest))
-    };
-    TableDigests {
-        tables: storage.into_iter().filter_map(digest).collect(),
-        ..TableDigests::default()
-    }
-}
 
 /// Adds the tables whose topics such a state knows to lack values, and those whose columns of unknown types were left
 /// out. It does nothing for a later state.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_connect_runtime::topic_warnings::{LACKS_CHANGES, PLACEHOLDER, REJECTS_UPDATES};
 
+use super::catalog::{self, id_array, inserts_name};
 use super::gap::Publication;
 use super::options::PostgresOptions;
-use super::publication::{GENERATED_VERSION_MIN, IdentityFault, addition, identity_faults, inserts_name};
-use super::{catalog, server};
+use super::publication::{GENERATED_VERSION_MIN, IdentityFault, addition, identity_faults};
 use crate::cdc::hiding::{HiddenAs, Hiding};
 use crate::cdc::options::ExistingNames;
 use crate::jdbc::{TableId, quoted};
@@ -145,7 +145,7 @@ pub(crate) async fn of_rejected_updates(
          WHERE pubname IN ({}, {}) AND (pubupdate OR pubdelete) AND t.relid = ANY ({}) GROUP BY 1 ORDER BY 1 DESC",
         literal(&options.publication),
         literal(&inserts_name(&options.publication)),
-        server::id_array(faults.keys())
+        id_array(faults.keys())
     );
     let rows = connection.rows(&query).await?;
     let warnings = rows.iter().filter_map(|row| {
@@ -243,7 +243,7 @@ async fn of_generated_columns(
           AND (attgenerated <> 's' OR to_jsonb(p) ->> 'pubgencols' IS DISTINCT FROM 's')) \
          AND NOT EXISTS (SELECT FROM pg_publication_rel r WHERE prpubid = {id} AND prrelid = attrelid \
           AND jsonb_typeof(to_jsonb(r) -> 'prattrs') = 'array') ORDER BY attrelid, attnum",
-        server::id_array(publication.tables.keys()),
+        id_array(publication.tables.keys()),
         id = publication.id
     );
     let rules = &options.common.hiding;

@@ -19,7 +19,7 @@ use klamm_protocol::ids::TopicPartition;
 use klamm_support::clock::unix_ms;
 
 use super::SinkRunner;
-use super::writer::first_offsets;
+use super::slice::first_offsets;
 use crate::ConnectError;
 use crate::connector::TruncateHandling;
 use crate::data::Record;

@@ -4,8 +4,11 @@
 //! batches, each slice is announced as a batch of its own. The free memory thus decides only where a new batch ends. An
 //! announced batch is repeated whole, or not at all.
 
+use std::collections::BTreeMap;
+
 use klamm_client::consumer::ConsumedRecord;
 use klamm_protocol::Str;
+use klamm_protocol::ids::TopicPartition;
 use klamm_support::memory;
 use klamm_support::memory::{CONNECT_VALUES, MemoryPermit, SETTING};
 
@@ -131,4 +134,24 @@ pub(crate) fn memory_error(record: &ConsumedRecord, charged_bytes: usize, reason
         true => ConnectError::Refused(message),
         false => ConnectError::Unavailable(message),
     }
+}
+
+/// The lowest offset of each partition among some records.
+pub(super) fn first_offsets<'a>(
+    records: impl IntoIterator<Item = &'a ConsumedRecord>,
+) -> BTreeMap<TopicPartition, i64> {
+    let mut offsets = BTreeMap::new();
+    let mut previous: Option<&ConsumedRecord> = None;
+    for record in records {
+        let precedes = |other: &ConsumedRecord| {
+            other.partition == record.partition && other.offset < record.offset && other.topic == record.topic
+        };
+        if !previous.replace(record).is_some_and(precedes) {
+            let first = offsets
+                .entry((record.topic.clone(), record.partition))
+                .or_insert(record.offset);
+            *first = record.offset.min(*first);
+        }
+    }
+    offsets
 }

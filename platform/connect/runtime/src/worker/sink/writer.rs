@@ -12,7 +12,7 @@ use md5::{Digest, Md5};
 use tokio::time::{Instant, sleep};
 
 use super::left_out::LeftOutRecords;
-use super::slice::ConvertedSlice;
+use super::slice::{ConvertedSlice, first_offsets};
 use super::{SinkRunner, report_silence};
 use crate::ConnectError;
 use crate::connector::{Batch, Confirmation, GenerationLookup, Sink, SinkTask};
@@ -322,26 +322,6 @@ impl<S: Sink> WriteTarget for SinkWriter<'_, '_, S> {
         self.runner.context.report_progress().await;
         Ok(())
     }
-}
-
-/// The lowest offset of each partition among some records.
-pub(super) fn first_offsets<'a>(
-    records: impl IntoIterator<Item = &'a ConsumedRecord>,
-) -> BTreeMap<TopicPartition, i64> {
-    let mut offsets = BTreeMap::new();
-    let mut previous: Option<&ConsumedRecord> = None;
-    for record in records {
-        let precedes = |other: &ConsumedRecord| {
-            other.partition == record.partition && other.offset < record.offset && other.topic == record.topic
-        };
-        if !previous.replace(record).is_some_and(precedes) {
-            let first = offsets
-                .entry((record.topic.clone(), record.partition))
-                .or_insert(record.offset);
-            *first = record.offset.min(*first);
-        }
-    }
-    offsets
 }
 
 /// Adds the way out to the error of an announced batch that seems too large.

@@ -18,6 +18,7 @@ use klamm_connect_runtime::topic_warnings::skipped_truncation;
 use klamm_support::clock::unix_us;
 use tokio::time::{Instant, sleep_until};
 
+use super::catalog::inserts_name;
 use super::gap::{MisnamedChange, Publication};
 use super::hidden::HiddenColumns;
 use super::incremental::ChunkViews;
@@ -25,7 +26,6 @@ use super::mapping::Columns;
 use super::options::PostgresOptions;
 use super::pgoutput::{Cell, Message, Relation, Row, decode};
 use super::position::{SourceOffset, XidSnapshot};
-use super::publication::inserts_name;
 use super::reselect::Reselection;
 use super::snapshot::BlockingSnapshot;
 use super::table::{CapturedTable, SourceInfo};
