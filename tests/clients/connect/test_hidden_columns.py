@@ -53,6 +53,8 @@ def test_a_setting_that_would_hide_nothing_is_refused(source, settings):
     source.sql(TABLE)
     with pytest.raises(Refused, match=next(iter(settings))):
         source.start(settings)
+    source.start({"column.exclude.list": "@.t.ssn"})
+    assert source.events(1) == [("r", {"id": 1, "a": "a"})]
 
 
 def test_other_types_become_null_and_computed_columns_are_hidden_with_their_source(source):

@@ -56,12 +56,9 @@ pub(crate) async fn change(
 async fn min_insync_replicas(admin: &Admin, name: &Str, factor: usize) -> Result<usize, Failure> {
     let number = |entry: &ConfigEntry| entry.value.as_ref()?.parse().ok();
     let of_topic = admin
-        .configs_with_synonyms(&ConfigResource::Topic(name.clone()))
+        .configs(&ConfigResource::Topic(name.clone()), None, false)
         .await?;
-    let Some((entry, synonyms)) = of_topic
-        .iter()
-        .find(|(entry, _)| entry.name == MIN_INSYNC_REPLICAS)
-    else {
+    let Some(entry) = of_topic.iter().find(|entry| entry.name == MIN_INSYNC_REPLICAS) else {
         return Ok(1);
     };
     // Klamm describes its computed default as set for all brokers, where Kafka's tools expect it. Only their settings tell.
@@ -70,7 +67,7 @@ async fn min_insync_replicas(admin: &Admin, name: &Str, factor: usize) -> Result
         && of_brokers.is_ok_and(|entries| entries.iter().all(|entry| entry.name != MIN_INSYNC_REPLICAS));
     let value = match is_computed {
         true if factor == 2 => None,
-        true if factor > 2 => synonyms.last().and_then(number),
+        true if factor > 2 => Some(2),
         // Going down to a single copy has to be confirmed by a setting, also where the default would follow.
         _ => number(entry),
     };
