@@ -106,6 +106,16 @@ fn cut_one_machine(run: &mut Run) -> StepResult {
     let goal = acked(run) + 10;
     step_until(run, "more records", |run| acked(run) >= goal)?;
     let host = any_broker(run);
+    // Until the controller has the new registration, the metadata shows the replicas as they were before the cut.
+    let epoch = |run: &Run| {
+        run.hosts[0]
+            .node()?
+            .image()
+            .brokers()
+            .nth(host)
+            .map(|broker| broker.epoch)
+    };
+    let before = epoch(run);
     let paused = Some(any_broker(run)).filter(|other| *other != host);
     if let Some(paused) = paused {
         run.shared
@@ -119,16 +129,6 @@ fn cut_one_machine(run: &mut Run) -> StepResult {
         pass_up_to_us(run, 3_000_000)?;
         run.happen(Event::Resume(paused));
     }
-    // Until the controller has the new registration, the metadata shows the replicas as they were before the cut.
-    let epoch = |run: &Run| {
-        run.hosts[0]
-            .node()?
-            .image()
-            .brokers()
-            .nth(host)
-            .map(|broker| broker.epoch)
-    };
-    let before = epoch(run);
     step_until(run, "the broker's return", |run| {
         run.hosts[host].is_sound() && epoch(run).is_some() && (host == 0 || epoch(run) != before)
     })
