@@ -118,7 +118,8 @@ def statements(queries: int) -> Iterator[str]:
     for n in range(queries):
         source = f"s{n // 2 % SOURCES}"
         if n % 2:
-            yield f"CREATE TABLE q{n} AS SELECT id, COUNT(*) AS n FROM {source} GROUP BY id;"
+            # `seconds_for_records` counts the changes.
+            yield f"SET 'cache.max.bytes.buffering'='0'; CREATE TABLE q{n} AS SELECT id, COUNT(*) AS n FROM {source} GROUP BY id;"
         else:
             yield f"CREATE STREAM q{n} AS SELECT * FROM {source} WHERE n > 0;"
 

@@ -17,6 +17,9 @@ const SETTINGS: &[&str] = &[
     "group.initial.rebalance.delay.ms=0",
 ];
 
+/// For the tests that follow each change of an aggregate.
+const NO_CACHE: &str = "SET 'cache.max.bytes.buffering'='0';";
+
 const LISTENING: &str = "SQL: listening on http://";
 
 struct Sql {
@@ -334,9 +337,9 @@ fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_d
     let start = |state: &Path| Node::with_flags(&broker, state, &["--memory-bytes", "268435456"]);
     let first = start(&one);
     first.sql.done("CREATE STREAM s (k VARCHAR KEY, v VARCHAR) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', WRAP_SINGLE_VALUE=false, PARTITIONS=2);");
-    first
-        .sql
-        .done("CREATE TABLE c AS SELECT k, COUNT(*) AS n, MAX(v) IS NULL AS none FROM s GROUP BY k;");
+    first.sql.done(&format!(
+        "{NO_CACHE} CREATE TABLE c AS SELECT k, COUNT(*) AS n, MAX(v) IS NULL AS none FROM s GROUP BY k;"
+    ));
     produce();
     let query = first.has_tasks(["RUNNING", "RUNNING"]);
     let sum =
@@ -409,7 +412,9 @@ fn a_backlog_is_counted_once_and_each_transaction_writes_its_results_together() 
     sql.done("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', PARTITIONS=1);");
     let records: String = (0..RECORDS).map(|n| format!("{{\"n\":{}}}\n", n % 2)).collect();
     klamm(&broker, "produce s", &records);
-    sql.done("CREATE TABLE c AS SELECT n, COUNT(*) AS total FROM s GROUP BY n;");
+    sql.done(&format!(
+        "{NO_CACHE} CREATE TABLE c AS SELECT n, COUNT(*) AS total FROM s GROUP BY n;"
+    ));
     sql.explains("CTAS_C_2", |query| query["records"]["written"] == RECORDS);
     for n in 0..2 {
         sql.gives(
@@ -461,7 +466,7 @@ fn a_dry_run_shows_rows_and_faults_of_the_last_records_and_creates_nothing() {
     klamm(&broker, "produce s", "1\n2\nthree\n2\n");
     let create = "CREATE TABLE c AS SELECT n, COUNT(*) AS c FROM s GROUP BY n";
     let told = sql.explains(&format!("{create} SAMPLE 3"), |_| true);
-    assert_eq!(told["sample"]["rows"], json!([[2, 1], [2, 2]]), "{told}");
+    assert_eq!(told["sample"]["rows"], json!([[2, 2]]), "{told}");
     assert!(
         told["executionPlan"]
             .as_str()
@@ -472,7 +477,7 @@ fn a_dry_run_shows_rows_and_faults_of_the_last_records_and_creates_nothing() {
     assert!(fault.as_str().unwrap().starts_with("s-0 at offset 2: "), "{told}");
     assert!(!sql.run("SHOW TABLES; SHOW TOPICS;").contains(r#""C""#));
 
-    sql.done(&format!("SET 'num.stream.threads'='2'; {create}"));
+    sql.done(&format!("{NO_CACHE} SET 'num.stream.threads'='2'; {create}"));
     sql.gives("SELECT * FROM c;", "[2,2]");
     sql.explains("CTAS_C_2", |query| {
         query["records"]["written"] == 3 && query["records"]["lastFault"] == *fault
@@ -573,10 +578,7 @@ fn a_push_query_tells_about_deletions_and_counts_without_groups() {
         "SELECT v, k AS name FROM t WHERE v > 0 EMIT CHANGES LIMIT 2;",
         &[r#"[1,"a"]"#, r#"[null,"a"],"tombstone":true"#],
     );
-    sql.has_rows(
-        "SELECT COUNT(*) FROM t EMIT CHANGES LIMIT 3;",
-        &["[1]", "[2]", "[2]"],
-    );
+    sql.has_rows("SELECT COUNT(*) FROM t EMIT CHANGES LIMIT 1;", &["[2]"]);
 }
 
 #[test]

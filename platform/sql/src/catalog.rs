@@ -93,6 +93,11 @@ pub(crate) struct DataSource {
 }
 
 impl DataSource {
+    /// Whether it is a table whose rows outlast their records. The rows of windows expire with them.
+    pub(crate) fn keeps_rows(&self) -> bool {
+        self.kind == SourceKind::Table && self.window.is_none()
+    }
+
     /// How many pseudo columns follow the declared ones in an input row.
     pub(crate) fn pseudo_columns(&self) -> usize {
         if self.window.is_some() { 5 } else { 3 }

@@ -72,6 +72,7 @@ pub(crate) fn check_expressions(statement: &Statement, context: &EvalContext) ->
         Statement::Select(query) | Statement::Insert { query, .. } => expressions(query).collect(),
         Statement::CreateAs(create) => expressions(&create.query).collect(),
         Statement::InsertValues { values, .. } => values.iter().collect(),
+        Statement::Delete { filter, .. } => filter.iter().collect(),
         Statement::Explain(ExplainTarget::Statement { statement, .. }) => {
             return check_expressions(statement, context);
         }

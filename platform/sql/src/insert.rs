@@ -60,9 +60,7 @@ pub(crate) fn record_from_values(
         ));
     }
     let mut raw: BTreeMap<&str, Value> = BTreeMap::new();
-    let context = EvalContext::new(now_ms.cast_unsigned());
-    context.begin(now_ms);
-    context.work(STEPS_MAX - VALUES_STEPS)?;
+    let context = values_context(now_ms)?;
     for (name, value) in names.iter().zip(values) {
         if source.headers.iter().any(|header| header.name == *name) {
             return Err(format!("Cannot insert into HEADER columns: {name}"));
@@ -231,7 +229,16 @@ fn build_record(
     })
 }
 
-fn evaluate(
+/// The context for all values of one statement.
+pub(crate) fn values_context(now_ms: i64) -> Result<EvalContext, String> {
+    let context = EvalContext::new(now_ms.cast_unsigned());
+    context.begin(now_ms);
+    context.work(STEPS_MAX - VALUES_STEPS)?;
+    Ok(context)
+}
+
+/// Evaluates an expression that uses no column, as a value of this type.
+pub(crate) fn evaluate(
     value: &Expression,
     ty: &Type,
     catalog: &Catalog,

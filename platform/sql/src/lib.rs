@@ -6,6 +6,7 @@
 //! source. `server` connects them to a cluster, a disk and clients.
 
 mod catalog;
+mod delete;
 mod engine;
 mod expression;
 mod format;

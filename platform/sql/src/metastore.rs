@@ -33,6 +33,8 @@ pub(crate) struct PersistentQuery {
     /// Whether its topic is a query's result for which no RETENTION_MS was named.
     pub may_extend_retention: bool,
     pub facts: CommandFacts,
+    /// The number of the last command that has told its tasks to look for requests about single keys.
+    pub last_key_request: Option<i64>,
 }
 
 impl PersistentQuery {
@@ -181,7 +183,9 @@ impl Metastore {
         number: i64,
     ) -> Result<StatementEffects, String> {
         match statement {
-            Statement::Create(create) => self.create(create, text, settings),
+            Statement::Create(create) => {
+                self.create(create, text, &self.settings_for(settings, &create.name))
+            }
             Statement::CreateAs(create) => self.create_as(create, text, settings, number),
             Statement::Insert {
                 target,
@@ -240,6 +244,14 @@ impl Metastore {
                 None => Err(format!("Type {name} does not exist.")),
             },
             Statement::Control { what, query } => self.control(*what, query.as_deref()),
+            // The command topic keeps its records for ever, so the stored statement has no key.
+            Statement::Delete { table, .. } => {
+                let id = self.source(table)?.query.clone();
+                if let Some(query) = id.and_then(|id| self.queries.get_mut(&id)) {
+                    query.last_key_request = Some(number);
+                }
+                Ok(StatementEffects::with_message("The query was notified."))
+            }
             _ => Err("This statement changes nothing that is shared".to_owned()),
         }
     }
@@ -324,6 +336,7 @@ impl Metastore {
             None => self.facts.repartitions(source),
         });
         let mut facts = self.facts.clone();
+        let last_key_request = old.and_then(|old| old.last_key_request);
         if let Some(old) = old {
             facts.keep_plan_of(&old.facts);
             facts.retention_ms = old.facts.retention_ms.or(facts.retention_ms);
@@ -366,6 +379,7 @@ impl Metastore {
             repartitioned_sources,
             may_extend_retention: made.topic.retention_ms.is_none(),
             facts,
+            last_key_request,
         });
         self.catalog.sources.insert(name.clone(), source);
         Ok(StatementEffects {
@@ -421,6 +435,7 @@ impl Metastore {
             repartitioned_sources,
             may_extend_retention,
             facts,
+            last_key_request: None,
         });
         Ok(StatementEffects {
             started: Some(id.clone()),
@@ -625,6 +640,37 @@ impl Metastore {
             waiting.extend(writers.flat_map(|query| &query.plan.sources));
         }
         seen
+    }
+
+    /// The query whose state decides what a table's rows are, because it computes each change from the row before.
+    pub(crate) fn aggregate_of(&self, table: &DataSource) -> Option<&PersistentQuery> {
+        let query = self.queries.get(table.query.as_ref()?)?;
+        query.plan.root.is_running_aggregate().then_some(query)
+    }
+
+    /// The queries whose results reach a topic, each after those that write its own sources.
+    pub(crate) fn queries_upstream_of(&self, topic: &str) -> Vec<&PersistentQuery> {
+        let writers =
+            |topic: &str| Vec::from_iter(self.queries.values().filter(|query| query.sink.topic == topic));
+        let mut ordered = Vec::new();
+        let mut visited = BTreeSet::new();
+        // Each query comes up twice: before its writers are on the stack, and after they have left it.
+        let mut stack = Vec::from_iter(writers(topic).into_iter().map(|query| (query, false)));
+        while let Some((query, has_writers)) = stack.pop() {
+            if has_writers {
+                ordered.push(query);
+            } else if visited.insert(&query.id) {
+                stack.push((query, true));
+                let sources = query
+                    .plan
+                    .sources
+                    .iter()
+                    .filter_map(|name| self.catalog.get(name));
+                let upstream = sources.flat_map(|source| writers(&source.topic));
+                stack.extend(upstream.map(|writer| (writer, false)));
+            }
+        }
+        ordered
     }
 
     /// The stream or table with this name.

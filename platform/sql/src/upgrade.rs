@@ -5,10 +5,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::metastore::CommandRules;
-use crate::settings::{DAY_MS, QueryDefaults};
+use crate::settings::DAY_MS;
 
 /// The `klammVersion` of new commands.
-pub(crate) const COMMAND_VERSION: u64 = 5;
+pub(crate) const COMMAND_VERSION: u64 = 6;
 
 /// The fields that may have a command's owner. The last present one counts: 0.4.0 and 0.5.0 have stored some owners in the
 /// later fields, with a text in the earlier ones that kept older nodes from starting the query.
@@ -21,11 +21,13 @@ pub(crate) fn command_rules(version: Option<u64>) -> CommandRules {
         checks_replacements: version.is_some(),
         ..CommandRules::default()
     };
+    if version < Some(6) {
+        rules.defaults.lacks_cache = true;
+        rules.defaults.writes_null_as_zero = true;
+    }
     if version < Some(5) {
-        rules.defaults = QueryDefaults {
-            grace_ms: Some(DAY_MS),
-            collect_max: Some(1000),
-        };
+        rules.defaults.grace_ms = Some(DAY_MS);
+        rules.defaults.collect_max = Some(1000);
     }
     if version < Some(3) {
         rules.checks_topics = false;

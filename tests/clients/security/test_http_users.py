@@ -384,6 +384,23 @@ def test_a_query_obeys_a_limit_that_its_owner_may_not_read(broker):
     bob.sql("DROP TABLE widest; DROP STREAM whole; DROP STREAM wider; DROP STREAM wide;")
 
 
+def test_deleting_a_row_needs_the_right_to_write_its_table(broker):
+    admin, alice = User(broker, "admin:root-pw"), User(broker, "alice:wonderland")
+    admin.sql("""CREATE STREAM votes (who STRING KEY, n INT) WITH (KAFKA_TOPIC='votes', FORMAT='JSON', PARTITIONS=1);
+        CREATE TABLE tally WITH (KAFKA_TOPIC='tally') AS SELECT who, COUNT(*) AS n FROM votes GROUP BY who;
+        INSERT INTO votes VALUES ('ann', 1);""")
+    eventually(lambda: admin.select("SELECT n FROM tally;") == (200, [[1]]), "the row is counted")
+    delete = statement("DELETE FROM tally WHERE who = 'ann';")
+    assert "unknown table" in alice.ask("sql", "POST", "/ksql", delete)[1]
+    klamm(broker, "acl allow alice read --topic tally")
+    eventually(lambda: "lacks the right" in alice.ask("sql", "POST", "/ksql", delete)[1], "she sees the table, and may not write it")
+    assert admin.select("SELECT n FROM tally;") == (200, [[1]])
+    klamm(broker, "acl allow alice write --topic tally")
+    eventually(lambda: alice.ask("sql", "POST", "/ksql", delete)[0] == 200, "she may delete the row")
+    assert admin.select("SELECT n FROM tally;") == (200, [])
+    admin.sql("DROP TABLE tally; DROP STREAM votes;")
+
+
 def test_the_operations_of_the_console_need_their_users_rights(broker):
     alice = User(broker, "alice:wonderland")
     cluster = alice.done("admin", "GET", "/api/v1/operations")["cluster"]

@@ -101,7 +101,7 @@ class Run:
     def __init__(self, broker, case):
         self.broker, self.case = broker, case
         self.url, self.registry = (broker.url(part, seconds=WAIT_SECONDS) for part in ("SQL", "schema registry"))
-        self.properties = {"auto.offset.reset": "earliest", **case.get("properties", {})}
+        self.properties = {"auto.offset.reset": "earliest", "cache.max.bytes.buffering": 0, **case.get("properties", {})}
 
     def klamm(self, *words, given=""):
         command = [self.broker.binary, *words, "--bootstrap", self.broker.bootstrap]

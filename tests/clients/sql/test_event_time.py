@@ -295,7 +295,6 @@ def test_a_future_row_that_waits_in_a_join_holds_up_only_its_own_key(sql, produc
 def test_rows_are_counted_if_the_version_of_their_time_is_gone(broker, sql, producer):
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic("tariffs", 2)])["tariffs"].result()
-    declare(sql, "TABLE", "tariffs", 2)
     declare(sql, "STREAM", "calls", 2)
     for number in range(4):
         producer.send("tariffs", "day", {"v": number}, START + 2 * number, partition=0)
@@ -303,6 +302,8 @@ def test_rows_are_counted_if_the_version_of_their_time_is_gone(broker, sql, prod
     producer.flush()
     [deleted] = admin.delete_records([TopicPartition("tariffs", 0, 3)]).values()
     deleted.result()
+    # A table keeps the rows that are deleted after it was declared.
+    declare(sql, "TABLE", "tariffs", 2)
     query = sql.create("CREATE STREAM billed AS SELECT c.k, t.v AS v FROM calls c JOIN tariffs t ON c.k = t.k;")
     sql.await_rows("SELECT v FROM billed", Counter([(3,)]))
     await_losses(broker, query, "missing_version")

@@ -150,13 +150,13 @@ def test_patterns_give_the_results_of_java_or_are_refused(url):
         assert reason in post(url, "/ksql", f"CREATE STREAM never AS SELECT {call} AS c FROM one;").json()["message"]
 
 
-def test_with_a_cache_an_aggregate_gives_the_last_row_of_each_key(broker, url):
+def test_with_the_cache_an_aggregate_gives_the_last_row_of_each_key(broker, url):
     run(url, "CREATE STREAM sales (item STRING) WITH (kafka_topic='sales', value_format='JSON', partitions=1);")
     klamm(broker, "produce", "sales", "--bootstrap", broker.bootstrap, given="".join(f'{{"item": "{item}"}}\n' for item in "abbcbc"))
-    cache, query = {"ksql.streams.cache.max.bytes.buffering": "10000000"}, "SELECT item, COUNT(*) AS n FROM sales GROUP BY item EMIT CHANGES"
-    assert rows(url, f"{query} LIMIT 3;", cache) == [["a", 1], ["b", 3], ["c", 2]]
-    assert rows(url, f"{query} LIMIT 3;") == [["a", 1], ["b", 1], ["b", 2]]
-    run(url, f"CREATE TABLE sold AS {query};", cache)
+    no_cache, query = {"ksql.streams.cache.max.bytes.buffering": "0"}, "SELECT item, COUNT(*) AS n FROM sales GROUP BY item EMIT CHANGES"
+    assert rows(url, f"{query} LIMIT 3;") == [["a", 1], ["b", 3], ["c", 2]]
+    assert rows(url, f"{query} LIMIT 3;", no_cache) == [["a", 1], ["b", 1], ["b", 2]]
+    run(url, f"CREATE TABLE sold AS {query};")
     eventually(lambda: rows(url, "SELECT * FROM sold;") == [["a", 1], ["b", 3], ["c", 2]], "the cache is flushed")
 
 

@@ -268,14 +268,14 @@ def test_windows_over_a_backlog_in_several_partitions_drop_no_row(broker, url):
         produce = [broker.binary, "produce", "--bootstrap-server", broker.bootstrap, "backlog", "--partition", str(partition)]
         subprocess.run(produce, input=lines, text=True, check=True)
 
-    def post(path, statement):
-        response = requests.post(f"{url}/{path}", json={"ksql": statement, "streamsProperties": EARLIEST}, timeout=60)
+    def post(path, statement, **properties):
+        response = requests.post(f"{url}/{path}", json={"ksql": statement, "streamsProperties": EARLIEST | properties}, timeout=60)
         assert response.ok, response.text
         return [line["row"]["columns"][-1] for line in response.json() if "row" in line]
     select = "SELECT city, COUNT(*) AS n FROM backlog WINDOW TUMBLING (SIZE 1 HOUR, RETENTION 30 DAYS, GRACE PERIOD 0 SECONDS) GROUP BY city"
     post("ksql", f"CREATE TABLE backlog_hours AS {select};")
     eventually(lambda: post("query", "SELECT n FROM backlog_hours;") == [partitions] * hours, "the counts of all hours", 60)
-    assert post("query", f"{select} EMIT CHANGES LIMIT 6;") == [1, 2, 3, 1, 2, 3]
+    assert post("query", f"{select} EMIT CHANGES LIMIT 6;", **{"cache.max.bytes.buffering": 0}) == [1, 2, 3, 1, 2, 3]
 
 
 def test_a_query_reads_a_topic_that_is_created_again_from_its_start(broker, url):

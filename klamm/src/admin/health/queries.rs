@@ -2,8 +2,8 @@
 
 use klamm_http::{WorkKind, WorkStatus};
 
-/// The faults that cost rows and leave no record out, so that no account has them.
-const UNACCOUNTED: [&str; 2] = ["misplaced_key", "expired"];
+/// The faults that cost rows, and that no account has as a loss.
+const UNACCOUNTED: [&str; 3] = ["misplaced_key", "expired", "all_keys_null"];
 
 /// Reports the queries that are stalled, or drop rows for such a reason. `report` takes the name, description and advice of a problem.
 pub(crate) fn problems(work: &[WorkStatus], report: &mut dyn FnMut(&'static str, String, &'static str)) {

@@ -33,6 +33,17 @@ pub(super) fn closing_partition(stored: &[u8], functions: usize) -> Option<i32> 
     GroupState::decode(stored, functions)?.partition
 }
 
+/// The result row of a stored group, with its timestamp.
+pub(super) fn stored_result(
+    aggregation: &Aggregation,
+    key: &[Value],
+    window: Option<WindowBounds>,
+    stored: &[u8],
+) -> Option<(i64, Row)> {
+    let states = GroupState::decode(stored, aggregation.calls.len())?;
+    Some((states.timestamp, states.row(aggregation, key, window)))
+}
+
 impl GroupState {
     fn decode(bytes: &[u8], functions: usize) -> Option<GroupState> {
         let mut values = decode_row(bytes)?;

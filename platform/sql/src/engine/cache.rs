@@ -1,6 +1,7 @@
 //! [`RecordCache`]: the record cache of Kafka Streams. If a table's row changes several times between two flushes, the cache forwards only the last change for that key and window.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use super::event::{RowEvent, TaskOutput};
 use super::state::key_bytes;
@@ -9,16 +10,26 @@ use super::state::key_bytes;
 const BYTES_MAX: usize = 16 << 20;
 
 /// The memory for a row besides its key and values, in bytes.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 384;
 
 /// The default cache has size 0 and forwards every row at once.
 #[derive(Debug, Default)]
 pub(crate) struct RecordCache {
     bytes_max: usize,
     bytes: usize,
-    /// Each row with the number of its last change, and its size.
-    rows: BTreeMap<Vec<u8>, (u64, usize, RowEvent)>,
+    /// By encoded key and window.
+    rows: HashMap<Vec<u8>, CachedRow>,
     changes: u64,
+}
+
+#[derive(Debug)]
+struct CachedRow {
+    /// The number of its last change.
+    change: u64,
+    bytes: usize,
+    /// Whether it is a window that began in the cache, so that no reader knows it.
+    is_new_window: bool,
+    event: RowEvent,
 }
 
 impl RecordCache {
@@ -39,10 +50,11 @@ impl RecordCache {
         if self.bytes_max == 0 {
             return;
         }
-        for output in std::mem::take(outputs) {
-            match output {
-                TaskOutput::Row(event) if event.key.is_some() => self.keep(event),
-                output => outputs.push(output),
+        let is_cached =
+            |output: &mut TaskOutput| matches!(output, TaskOutput::Row(event) if event.key.is_some());
+        for output in outputs.extract_if(.., is_cached) {
+            if let TaskOutput::Row(event) = output {
+                self.keep(event);
             }
         }
         if self.bytes > self.bytes_max {
@@ -62,24 +74,41 @@ impl RecordCache {
             + (usize::MAX - budget)
             + headers.map(|value| value.len()).sum::<usize>();
         self.changes += 1;
-        let before = self.rows.insert(key, (self.changes, bytes, event));
-        self.bytes = self.bytes + bytes - before.map_or(0, |(_, bytes, _)| bytes);
+        let mut row = CachedRow {
+            change: self.changes,
+            bytes,
+            is_new_window: event.window.is_some() && event.before == Some(None),
+            event,
+        };
+        self.bytes += bytes;
+        match self.rows.entry(key) {
+            Entry::Vacant(entry) => drop(entry.insert(row)),
+            Entry::Occupied(mut entry) => {
+                row.is_new_window = entry.get().is_new_window;
+                self.bytes -= entry.insert(row).bytes;
+                // Each row of a session replaces its window, and those in between need no tombstones.
+                if entry.get().is_new_window && entry.get().event.row.is_none() {
+                    self.bytes -= entry.remove().bytes;
+                }
+            }
+        }
     }
 
     /// Takes all rows, in the order of their last changes.
     pub(crate) fn flush(&mut self) -> Vec<TaskOutput> {
         self.bytes = 0;
         let mut rows: Vec<_> = std::mem::take(&mut self.rows).into_values().collect();
-        rows.sort_unstable_by_key(|(number, ..)| *number);
-        rows.into_iter()
-            .map(|(.., event)| TaskOutput::Row(event))
-            .collect()
+        rows.sort_by_cached_key(|row| row.change);
+        rows.into_iter().map(|row| TaskOutput::Row(row.event)).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::engine::{InputRecord, MemoryStore, Task, Topology};
     use crate::value::Value;
 
     /// The values that leave a cache while it gets these keys and values, and at its flush.
@@ -128,5 +157,43 @@ mod tests {
             passed(0, &changes),
             [changes.map(|(_, value)| value).to_vec(), vec![]]
         );
+    }
+
+    #[test]
+    fn a_session_that_began_and_was_replaced_in_the_cache_needs_no_tombstone() {
+        let mut driver = crate::tests::Driver::default();
+        driver
+            .run(
+                "CREATE STREAM s (k INT KEY, v INT) WITH (KAFKA_TOPIC='s', FORMAT='JSON');
+                  CREATE TABLE r AS SELECT k, COUNT(*) FROM s WINDOW SESSION (1 SECOND) GROUP BY k;",
+            )
+            .unwrap();
+        let topology = Topology::new(&driver.metastore.queries.values().next().unwrap().plan.root);
+        let mut state = MemoryStore::default();
+        let mut task = Task::new(Arc::new(topology), 1, &mut state);
+        let mut cache = RecordCache::new(10_000);
+        let mut flushed = |times_ms: &[i64]| {
+            for timestamp in times_ms {
+                let record = InputRecord {
+                    timestamp: *timestamp,
+                    key: Some("1".into()),
+                    value: Some(r#"{"v": 1}"#.into()),
+                    ..InputRecord::default()
+                };
+                cache.absorb(
+                    &mut task
+                        .process(0, &record, Default::default(), 0, &mut state)
+                        .outputs,
+                );
+            }
+            let window = |output| match output {
+                TaskOutput::Row(event) => (event.window.unwrap(), event.row.is_some()),
+                TaskOutput::Repartition { .. } => panic!("there are only rows"),
+            };
+            Vec::from_iter(cache.flush().into_iter().map(window))
+        };
+        assert_eq!(flushed(&[0, 100, 200]), [((0, 200), true)]);
+        assert_eq!(flushed(&[150, 300, 400]), [((0, 200), false), ((0, 400), true)]);
+        assert_eq!(cache.bytes(), 0);
     }
 }

@@ -116,7 +116,7 @@ impl Topology {
 }
 
 /// Decodes a stored row and its timestamp.
-fn decode_timed_row(bytes: &[u8]) -> Option<(i64, Row)> {
+pub(super) fn decode_timed_row(bytes: &[u8]) -> Option<(i64, Row)> {
     let mut row = decode_row(bytes)?;
     let timestamp = row.first()?.as_i64()?;
     row.remove(0);

@@ -22,6 +22,7 @@ mod expiry;
 mod foreign_key_join;
 mod gone_versions;
 mod join;
+mod key_request;
 mod keyed_input;
 mod output_meter;
 mod read;
@@ -39,6 +40,7 @@ pub(crate) use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput
 pub(crate) use event_time::{RowOrigin, Watermark, is_far_future};
 pub(crate) use foreign_key_join::{subscriber_of, version_of};
 pub(crate) use gone_versions::GoneVersions;
+pub(crate) use key_request::{KeyAction, KeyRequest};
 pub(crate) use keyed_input::table_change;
 pub(crate) use read::split_window;
 pub(crate) use record_error::{RecordError, RecordErrorKind, hint};
@@ -90,6 +92,8 @@ pub(crate) struct TaskResult {
     pub time_ms: Option<i64>,
     /// Whether a WHERE has removed the row before it had any effect.
     pub is_filtered: bool,
+    /// Whether a row has had a key for GROUP BY.
+    pub has_group_key: bool,
 }
 
 impl Task {
@@ -349,6 +353,7 @@ impl Task {
             faults: &mut done.faults,
             is_after_repartition: false,
             has_reached_state: false,
+            has_group_key: &mut done.has_group_key,
             produced_bytes: 0,
             meter: OutputMeter::new(self.check_memory, self.full_bytes),
         };
@@ -457,6 +462,9 @@ impl Topology {
             let message = format!("Skipping a record whose key in {clause} is NULL");
             ctx.faults.push(RecordErrorKind::NullKey.with(message));
         }
+        if step.action.takes_group_key() && !key.iter().any(Value::is_null) {
+            *ctx.has_group_key = true;
+        }
         let mut emitted = Vec::new();
         match &step.action {
             StepAction::Filter(code) => {
@@ -467,9 +475,15 @@ impl Topology {
             StepAction::Select(codes) => {
                 let mut select = |row: &Row| project_row(row, codes, ctx);
                 let row = event.row.as_ref().map(&mut select);
-                // Only downstream steps need the row's old value.
-                let before = event.before.as_ref().filter(|_| step.to.is_some());
-                let before = before.map(|before| before.as_ref().map(&mut select));
+                // Only downstream steps need the row's old value. The record cache has to know whether there was one.
+                let old = |row: &Row| {
+                    if step.to.is_some() {
+                        select(row)
+                    } else {
+                        Row::new()
+                    }
+                };
+                let before = event.before.as_ref().map(|before| before.as_ref().map(old));
                 self.run_from(step.to, RowEvent { row, before, ..event }, ctx);
             }
             StepAction::Explode(calls) => explode(&event, calls, ctx, |event, ctx| {

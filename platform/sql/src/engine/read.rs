@@ -117,7 +117,7 @@ impl SourceReader {
             }
         }
         if self.kind == SourceKind::Table && key.as_ref().is_none_or(|key| key.iter().all(Value::is_null)) {
-            return Err(RecordErrorKind::NullKey.with("Skipping a record whose PRIMARY KEY is NULL"));
+            return Err(RecordErrorKind::NullPrimaryKey.with("Skipping a record whose PRIMARY KEY is NULL"));
         }
         let mut timestamp = record.timestamp;
         let mut row = None;

@@ -18,8 +18,10 @@ const HINT_BYTES_MAX: usize = 64 << 10;
 pub(crate) enum RecordErrorKind {
     UnreadableKey,
     UnreadableValue,
-    /// The key is null, but a table, GROUP BY or join needs one.
+    /// The key of a GROUP BY or a join is NULL.
     NullKey,
+    /// A table's record has no key, and so is no row.
+    NullPrimaryKey,
     /// The record has a value, but the value contains none of the columns. The row is still processed.
     AllNull,
     /// The record's TIMESTAMP column has no valid time.
@@ -51,7 +53,7 @@ impl RecordErrorKind {
         match self {
             RecordErrorKind::UnreadableKey => "unreadable_key",
             RecordErrorKind::UnreadableValue => "unreadable_value",
-            RecordErrorKind::NullKey => "null_key",
+            RecordErrorKind::NullKey | RecordErrorKind::NullPrimaryKey => "null_key",
             RecordErrorKind::AllNull => "all_null",
             RecordErrorKind::NoTimestamp => "no_timestamp",
             RecordErrorKind::FutureTimestamp => "future_timestamp",
@@ -72,7 +74,7 @@ impl RecordErrorKind {
         match self {
             RecordErrorKind::UnreadableKey => "the key cannot be read",
             RecordErrorKind::UnreadableValue => "the value cannot be read",
-            RecordErrorKind::NullKey => "the key is NULL",
+            RecordErrorKind::NullKey | RecordErrorKind::NullPrimaryKey => "the key is NULL",
             RecordErrorKind::AllNull => "all columns of the value are NULL",
             RecordErrorKind::NoTimestamp => "the TIMESTAMP column has no valid time",
             RecordErrorKind::FutureTimestamp => "the record's time is far in the future",
@@ -108,6 +110,7 @@ impl RecordErrorKind {
             RecordErrorKind::UnreadableKey => Some(Reason::UNREADABLE_KEY),
             RecordErrorKind::UnreadableValue => Some(Reason::UNREADABLE_VALUE),
             RecordErrorKind::NullKey => Some(Reason::meant(self.name(), "their keys are NULL")),
+            RecordErrorKind::NullPrimaryKey => lost("a table needs keys, and theirs are NULL"),
             RecordErrorKind::NoTimestamp => lost("they have no valid timestamp"),
             RecordErrorKind::Late => lost("their windows had closed"),
             RecordErrorKind::MissingVersion => lost("the table's rows for their time were gone"),
@@ -144,6 +147,7 @@ pub(crate) fn hint(reason: RecordErrorKind, source: &DataSource, record: &InputR
         RecordErrorKind::UnreadableKey => (record.key.as_ref()?, &source.key_format, "KEY"),
         RecordErrorKind::UnreadableValue
         | RecordErrorKind::NullKey
+        | RecordErrorKind::NullPrimaryKey
         | RecordErrorKind::AllNull
         | RecordErrorKind::NoTimestamp => (record.value.as_ref()?, &source.value_format, "VALUE"),
         _ => return None,
@@ -198,7 +202,7 @@ fn nested_field_hint(source: &DataSource, text: &str, reason: RecordErrorKind) -
         .key
         .iter()
         .find(is_only_in_value)
-        .filter(|_| reason == RecordErrorKind::NullKey)?;
+        .filter(|_| matches!(reason, RecordErrorKind::NullKey | RecordErrorKind::NullPrimaryKey))?;
     Some(format!(
         "`{}` is declared as the key, and is a field of the value: declare a stream with it as a plain column",
         key.name

@@ -49,6 +49,8 @@ pub(crate) struct StepContext<'a> {
     pub is_after_repartition: bool,
     /// Whether a row has reached a step with state.
     pub has_reached_state: bool,
+    /// See [`TaskResult::has_group_key`](super::TaskResult::has_group_key).
+    pub has_group_key: &'a mut bool,
     /// The size of all rows that steps have made for this record.
     pub produced_bytes: usize,
     pub meter: OutputMeter,

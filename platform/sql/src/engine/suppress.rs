@@ -19,7 +19,7 @@ use crate::value::{Value, decode_row, encode_row};
 /// The bytes of a store key before the record's key.
 const PREFIX_BYTES: usize = 10;
 
-fn buffer_key(slot: usize, key: &[Value], window: (i64, i64)) -> Vec<u8> {
+pub(super) fn buffer_key(slot: usize, key: &[Value], window: (i64, i64)) -> Vec<u8> {
     let mut rest = vec![0];
     rest.extend_from_slice(&time_bytes(window.1));
     rest.extend_from_slice(&key_bytes(key, Some(window)));

@@ -101,6 +101,14 @@ impl StepAction {
         )
     }
 
+    /// Whether the keys of its rows are those of GROUP BY.
+    pub(crate) fn takes_group_key(&self) -> bool {
+        match self {
+            StepAction::Repartition(writer) => writer.feeds_aggregate,
+            action => matches!(action, StepAction::Aggregate(_)),
+        }
+    }
+
     /// How long entries are kept, for steps whose entries expire.
     pub(crate) fn retention_ms(&self) -> Option<i64> {
         match self {
@@ -266,6 +274,7 @@ impl Topology {
         let mut writer = RepartitionWriter::new(number, repartition);
         // CREATE OR REPLACE cannot change these columns, nor put a step between the topic and the aggregate.
         if let Some(StepAction::Aggregate(aggregation)) = to.map(|(at, _)| &self.steps[at].action) {
+            writer.feeds_aggregate = true;
             let arguments = aggregation.calls.iter().flat_map(|call| &call.arguments);
             writer.used_columns = (!is_table).then(|| arguments.flat_map(CompiledExpr::columns).collect());
         }
@@ -332,6 +341,19 @@ impl Topology {
             }
             _ => None,
         }
+    }
+
+    /// Whether the query has a GROUP BY.
+    pub(crate) fn groups_rows(&self) -> bool {
+        self.steps.iter().any(|step| step.action.takes_group_key())
+    }
+
+    /// The topics of the tables whose rows outlast their records. A topic that is also read as a stream is not among them,
+    /// since the stream would get those rows too.
+    pub(crate) fn lasting_table_topics(&self) -> impl Iterator<Item = &str> {
+        let sources = || self.inputs.iter().filter_map(|input| input.from.source());
+        let topics = sources().map(|source| source.topic.as_str());
+        topics.filter(move |topic| sources().all(|source| source.topic != *topic || source.keeps_rows()))
     }
 
     /// Whether a sub-topology has a stateful step, or a reorder buffer.

@@ -133,6 +133,7 @@ pub(super) struct RepartitionWriter {
     keeps_windows: bool,
     /// The only columns that the topic's reader uses; `None` for all.
     pub used_columns: Option<Vec<usize>>,
+    pub feeds_aggregate: bool,
 }
 
 impl RepartitionWriter {
@@ -140,6 +141,7 @@ impl RepartitionWriter {
         RepartitionWriter {
             repartition: number,
             used_columns: None,
+            feeds_aggregate: false,
             keeps_windows: repartition.keeps_windows,
             key: RowCodec::new(&repartition.format, &repartition.key, RecordSide::Key),
         }

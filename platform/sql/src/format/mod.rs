@@ -82,6 +82,10 @@ impl FormatKind {
         }
     }
 
+    pub(crate) fn is_protobuf(self) -> bool {
+        matches!(self, FormatKind::Protobuf | FormatKind::PlainProtobuf)
+    }
+
     /// Whether its schemas are in a registry.
     pub(crate) fn has_schema(self) -> bool {
         matches!(
@@ -103,6 +107,8 @@ pub(crate) struct Format {
     pub full_name: Option<String>,
     /// The registered schema that is written; `None` for one that is made from the columns.
     pub schema_id: Option<i32>,
+    /// For the formats of Protobuf.
+    pub nulls: protobuf::NullRepresentation,
 }
 
 impl Format {
@@ -113,6 +119,7 @@ impl Format {
             unwrapped: None,
             full_name: None,
             schema_id: None,
+            nulls: protobuf::NullRepresentation::Zero,
         }
     }
 
@@ -154,7 +161,9 @@ impl RowCodec {
             delimiter: format.delimiter.unwrap_or(','),
             is_unwrapped: format.is_unwrapped(&columns, side),
             envelopes: Arc::new(JsonConverter::new(true)),
-            messages: is_protobuf.then(|| protobuf::codec(&columns).ok()).flatten(),
+            messages: is_protobuf
+                .then(|| protobuf::codec(&columns, format.nulls).ok())
+                .flatten(),
             columns,
         }
     }

@@ -1,6 +1,7 @@
 //! PROTOBUF: the schema that ksqlDB registers for columns.
 //!
-//! NULL is a field that is not written. Readers read it as 0, false, or an empty text, array or map.
+//! NULL is a field that is not written. The [`NullRepresentation`] decides whether readers can tell that from 0, false or an
+//! empty text. An array or a map that is NULL is always read as an empty one.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -10,9 +11,22 @@ use klamm_formats::{Codec, ConverterOptions, SchemaType};
 use super::column::{Column, RecordSide};
 use crate::types::{DecimalDigits, Type};
 
+/// How a schema declares the fields of numbers, booleans, texts and bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum NullRepresentation {
+    /// As plain fields, in which NULL is the zero of the type.
+    #[default]
+    Zero,
+    /// With the label `optional`. Readers with a plain field still understand the messages.
+    Optional,
+    /// As messages such as `google.protobuf.Int32Value`.
+    Wrapper,
+}
+
 /// Builds the text of a `.proto` schema.
 #[derive(Default)]
 struct ProtoBuilder {
+    nulls: NullRepresentation,
     imports: BTreeSet<&'static str>,
     messages: usize,
     /// The full name of the outermost message.
@@ -27,11 +41,17 @@ struct ProtoBuilder {
 
 /// Builds the schema for columns. A key's schema omits the precision and scale of decimals: a different text would get
 /// a different id, and since the id is part of the key, the key would move to another partition.
-pub(crate) fn schema(columns: &[Column], side: RecordSide, full_name: Option<&str>) -> String {
+pub(crate) fn schema(
+    columns: &[Column],
+    side: RecordSide,
+    full_name: Option<&str>,
+    nulls: NullRepresentation,
+) -> String {
     let has_digits = side == RecordSide::Value;
     file(
         columns,
         ProtoBuilder {
+            nulls,
             has_digits,
             full_name: full_name.map(str::to_owned),
             ..ProtoBuilder::default()
@@ -57,8 +77,9 @@ pub(crate) fn schema_for_client(columns: &[Column]) -> Result<String, String> {
 ///
 /// # Errors
 /// Fails if a column's name is not valid in Protobuf.
-pub(crate) fn codec(columns: &[Column]) -> Result<Codec, String> {
+pub(crate) fn codec(columns: &[Column], nulls: NullRepresentation) -> Result<Codec, String> {
     let text = ProtoBuilder {
+        nulls,
         has_digits: true,
         is_unpacked: true,
         ..ProtoBuilder::default()
@@ -143,13 +164,35 @@ impl ProtoBuilder {
                     continue;
                 }
                 Type::Map(_, value) => format!("map<string, {}>", self.kind(value, &mut text)),
-                ty => self.kind(ty, &mut text),
+                ty => self.single_field(ty, &mut text),
             };
             // Writing into a text cannot fail.
             let _ = write!(text, "{kind} {field} = {}{}; ", index + 1, self.options(ty));
         }
         text.push('}');
         (name, text)
+    }
+
+    /// The label and the type of a field that is neither an array nor a map.
+    fn single_field(&mut self, ty: &Type, outer: &mut String) -> String {
+        let wrapper = match ty {
+            Type::Boolean => "Bool",
+            Type::Integer => "Int32",
+            Type::BigInt => "Int64",
+            Type::Double => "Double",
+            Type::String => "String",
+            Type::Bytes => "Bytes",
+            // Readers notice that a message is missing.
+            _ => return self.kind(ty, outer),
+        };
+        match self.nulls {
+            NullRepresentation::Zero => self.kind(ty, outer),
+            NullRepresentation::Optional => format!("optional {}", self.kind(ty, outer)),
+            NullRepresentation::Wrapper => {
+                self.imports.insert("google/protobuf/wrappers.proto");
+                format!("google.protobuf.{wrapper}Value")
+            }
+        }
     }
 
     fn options(&mut self, ty: &Type) -> String {

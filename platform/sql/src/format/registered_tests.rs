@@ -77,7 +77,12 @@ fn columns_and_rows_come_back_from_the_schemas_that_are_made_for_them() {
         codec(SchemaType::Json, &json_schema::schema(&own, false)),
         codec(
             SchemaType::Protobuf,
-            &protobuf::schema(&own, RecordSide::Value, Some("shop.Row")),
+            &protobuf::schema(
+                &own,
+                RecordSide::Value,
+                Some("shop.Row"),
+                protobuf::NullRepresentation::Optional,
+            ),
         ),
     ] {
         assert_eq!(columns(&codec), own);
@@ -177,9 +182,20 @@ fn a_key_of_protobuf_has_unpacked_arrays_and_null_is_zero() {
         Column::new("D", Type::Date),
     ];
     let mut row = json::read_row(br#"{"a":[7,null],"b":1}"#, &columns, false).unwrap();
-    let bytes = encode::write(&protobuf::codec(&columns).unwrap(), &row, &columns, false).unwrap();
+    let bytes = encode::write(
+        &protobuf::codec(&columns, protobuf::NullRepresentation::Zero).unwrap(),
+        &row,
+        &columns,
+        false,
+    )
+    .unwrap();
     assert_eq!(bytes, [0, 8, 7, 8, 0, 0x12, 7, 10, 1, 100, 16, 4, 24, 2]);
-    let registered = protobuf::schema(&columns, RecordSide::Key, None);
+    let registered = protobuf::schema(
+        &columns,
+        RecordSide::Key,
+        None,
+        protobuf::NullRepresentation::Zero,
+    );
     assert!(!registered.contains('['), "{registered}");
     (row[0], row[2]) = (
         Value::array([Value::Integer(7), Value::Integer(0)]),

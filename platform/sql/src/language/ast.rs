@@ -28,6 +28,10 @@ pub(crate) enum Statement {
         columns: Vec<String>,
         values: Vec<Expression>,
     },
+    Delete {
+        table: String,
+        filter: Option<Expression>,
+    },
     Select(Query),
     Drop {
         kind: SourceKind,

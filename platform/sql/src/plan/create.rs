@@ -10,6 +10,7 @@ use super::query::plan;
 use super::relation::{PSEUDO_COLUMNS, source_scope};
 use crate::catalog::{Catalog, DataSource, HeaderColumn, TimestampColumn};
 use crate::expression::resolve_type;
+use crate::format::protobuf::NullRepresentation;
 use crate::format::{self, Column, Format, FormatKind, RecordSide};
 use crate::language::{Constraint, CreateAsSelect, CreateSource, Query, SourceKind, TypeName};
 use crate::settings::Settings;
@@ -123,6 +124,11 @@ pub(crate) fn create_source(
     let topic_name = properties.topic();
     let (key_kind, value_kind) = formats(&properties, settings)?;
     let window = properties.window()?;
+    let mut value_format = Format::new(value_kind);
+    // Without a registry, the columns are the schema of other producers' messages too, and those omit a zero.
+    if value_kind == FormatKind::Protobuf {
+        value_format.nulls = default_nulls(settings);
+    }
     let mut source = DataSource {
         name: name.clone(),
         kind: *kind,
@@ -131,7 +137,7 @@ pub(crate) fn create_source(
         value: Vec::new(),
         headers: Vec::new(),
         key_format: properties.complete(Format::new(key_kind), "KEY")?,
-        value_format: properties.complete(Format::new(value_kind), "VALUE")?,
+        value_format: properties.complete(value_format, "VALUE")?,
         window,
         windows_ms: None,
         timestamp: properties.timestamp(),
@@ -353,7 +359,11 @@ pub(crate) fn create_as(
     } else if key_format.kind == FormatKind::None && key_kind.is_none() {
         key_format = Format::new(default_key_format(settings)?);
     }
-    let mut value_format = properties.complete(same(&plan.value_format, value_kind), "VALUE")?;
+    let mut value_format = same(&plan.value_format, value_kind);
+    if value_format.kind.is_protobuf() && value_format.nulls != NullRepresentation::Wrapper {
+        value_format.nulls = default_nulls(settings);
+    }
+    let mut value_format = properties.complete(value_format, "VALUE")?;
     value_format.unwrapped = properties.unwrapped(value_format.kind, plan.value.len(), settings)?;
     let prefix = settings.get("ksql.output.topic.name.prefix").unwrap_or_default();
     let source = DataSource {
@@ -381,6 +391,15 @@ pub(crate) fn create_as(
         plan,
         topic,
     }))
+}
+
+/// For values only. Another schema would give a key other bytes than its other producers write.
+fn default_nulls(settings: &Settings) -> NullRepresentation {
+    if settings.defaults.writes_null_as_zero {
+        NullRepresentation::Zero
+    } else {
+        NullRepresentation::Optional
+    }
 }
 
 fn default_key_format(settings: &Settings) -> Result<FormatKind, String> {
@@ -468,7 +487,7 @@ impl QueryPlan {
     /// emit every row.
     pub(crate) fn cache_bytes(&self, settings: &Settings) -> usize {
         match self.kind {
-            SourceKind::Table => settings.cache_bytes(),
+            SourceKind::Table => settings.cache_bytes(self.root.is_running_aggregate()),
             SourceKind::Stream => 0,
         }
     }

@@ -84,6 +84,19 @@ impl PlanNode {
         }
     }
 
+    /// The node whose rows the result has, apart from conditions and the SELECT list.
+    pub(crate) fn result_node(&self) -> &PlanNode {
+        match self {
+            PlanNode::Filter(inner, _) | PlanNode::Select(inner, _) => inner.result_node(),
+            node => node,
+        }
+    }
+
+    /// Whether the result is an aggregate that writes its rows while they change, as it does without EMIT FINAL.
+    pub(crate) fn is_running_aggregate(&self) -> bool {
+        matches!(self.result_node(), PlanNode::Aggregate(..))
+    }
+
     /// The span of the windows in which a plan aggregates its result.
     pub(crate) fn window_span(&self) -> Option<WindowSpan> {
         let window = match self {

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use klamm_protocol::CollectMap;
 
 use crate::catalog::{TimestampColumn, WindowKind};
+use crate::format::protobuf::NullRepresentation;
 use crate::format::{Format, FormatKind};
 use crate::language::{self, Expression, TimeUnit};
 use crate::settings::Settings;
 
-const PROPERTY_NAMES: [&str; 22] = [
+const PROPERTY_NAMES: [&str; 24] = [
     "FORMAT",
     "KAFKA_TOPIC",
     "KEY_DELIMITER",
     "KEY_FORMAT",
+    "KEY_PROTOBUF_NULLABLE_REPRESENTATION",
     "KEY_SCHEMA_FULL_NAME",
     "KEY_SCHEMA_ID",
     "PARTITIONS",
@@ -25,6 +27,7 @@ const PROPERTY_NAMES: [&str; 22] = [
     "TIMESTAMP_FORMAT",
     "VALUE_DELIMITER",
     "VALUE_FORMAT",
+    "VALUE_PROTOBUF_NULLABLE_REPRESENTATION",
     "VALUE_SCHEMA_FULL_NAME",
     "VALUE_SCHEMA_ID",
     "VALUE_AVRO_SCHEMA_FULL_NAME",
@@ -48,13 +51,8 @@ impl WithProperties {
             .filter(|name| !PROPERTY_NAMES.contains(name))
             .collect();
         if !unknown.is_empty() {
-            let hint = if unknown.iter().any(|name| name.contains("PROTOBUF")) {
-                "\nRepresentations of NULL cannot be chosen"
-            } else {
-                ""
-            };
             return Err(format!(
-                "Failed to prepare statement: Invalid config variable(s) in the WITH clause: {}{hint}",
+                "Failed to prepare statement: Invalid config variable(s) in the WITH clause: {}",
                 unknown.join(",")
             ));
         }
@@ -174,6 +172,21 @@ impl WithProperties {
                 Some(full_name) => format.full_name = Some(full_name),
                 None => {}
             }
+        }
+        let name = format!("{side}_PROTOBUF_NULLABLE_REPRESENTATION");
+        if let Some(text) = self.text(&name) {
+            if !format.kind.is_protobuf() {
+                return Err(format!("{name} is not supported for {}", format.kind.name()));
+            }
+            format.nulls = match text.to_uppercase().as_str() {
+                "OPTIONAL" => NullRepresentation::Optional,
+                "WRAPPER" => NullRepresentation::Wrapper,
+                _ => {
+                    return Err(format!(
+                        "Invalid value '{text}' for {name}: use OPTIONAL or WRAPPER"
+                    ));
+                }
+            };
         }
         format.schema_id = self.schema_id(side)?;
         if format.schema_id.is_some() && !format.kind.has_schema() {

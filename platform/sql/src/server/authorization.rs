@@ -9,6 +9,7 @@
 //! | declare a stream, table or type | WRITE of any topic, or CREATE or ALTER of its own |
 //! | see a query | being its owner, or READ of its sources and DESCRIBE of its sink |
 //! | start a query | READ of its sources, WRITE of its sink |
+//! | delete a table's row | WRITE of its topic |
 //! | replace, alter, drop, pause or terminate | being the owner, or ALTER of the topic or sink |
 //! | drop a type | being its owner, or ALTER of the cluster |
 
@@ -75,6 +76,10 @@ impl Owners {
             self.sources.remove(name);
             self.origins.remove(name);
         }
+    }
+
+    pub(crate) fn of_source(&self, name: &str) -> Option<&str> {
+        self.sources.get(name).map(String::as_str)
     }
 
     pub(crate) fn of_query(&self, id: &str) -> Option<&str> {

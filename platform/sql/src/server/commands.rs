@@ -1,5 +1,6 @@
 //! The command topic: each record is a statement, and all nodes apply them in the same order.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use super::node::{CommandResult, Server};
 use super::persistent::{self, QueryHealth};
 use super::services::QueryServices;
 use super::system::{blocking, run_on_large_stack};
+use super::table_copies::{CopiedTables, CopierHandle, delete_copy};
 use super::{layout, saved_offsets, thread_pool};
 use crate::language;
 use crate::metastore::{CommandFacts, CommandRules, Metastore, PersistentQuery, StatementEffects};
@@ -161,6 +163,9 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Server
                 server.save_offsets_of_paused_queries();
             }
             server.reconcile().await;
+            if !records.is_empty() || !server.has_replayed() {
+                server.reconcile_copiers(&admin).await;
+            }
             server.shared().has_replayed = true;
             if !records.is_empty() {
                 server.remove_unused_state().await;
@@ -269,6 +274,45 @@ impl Server {
             {
                 Ok(runner) => drop(shared.runners.insert(id.clone(), runner)),
                 Err(error) => tracing::error!("query {id} cannot start: {error}"),
+            }
+        }
+    }
+
+    /// Runs a copier for each topic of tables, and deletes the copy of a topic whose last table was dropped.
+    async fn reconcile_copiers(&self, admin: &Admin) {
+        let (metastore, owners) = self.full_metastore();
+        let mut wanted = BTreeMap::<&String, CopiedTables>::new();
+        for table in metastore
+            .catalog
+            .sources
+            .values()
+            .filter(|source| source.keeps_rows())
+        {
+            let tables = wanted.entry(&table.topic).or_default();
+            tables
+                .owners
+                .push(owners.of_source(&table.name).map(str::to_owned));
+            tables.is_declared |= table.query.is_none();
+        }
+        let is_outdated =
+            |topic: &String, copier: &mut CopierHandle| wanted.get(topic) != Some(&copier.tables);
+        let outdated = Vec::from_iter(self.shared().copiers.extract_if(.., is_outdated));
+        for (topic, copier) in outdated {
+            copier.end().await;
+            if !wanted.contains_key(&topic)
+                && let Err(error) = delete_copy(admin, &topic).await
+            {
+                tracing::warn!("the copy of {topic} cannot be deleted: {error}");
+            }
+        }
+        let mut shared = self.shared();
+        for (topic, tables) in wanted {
+            if shared.copiers.contains_key(topic) {
+                continue;
+            }
+            match CopierHandle::start(&self.services, self.brokers.clone(), topic, tables) {
+                Ok(copier) => drop(shared.copiers.insert(topic.clone(), copier)),
+                Err(error) => tracing::error!("{topic} cannot be copied: {error}"),
             }
         }
     }

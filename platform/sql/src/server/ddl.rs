@@ -193,7 +193,7 @@ impl Server {
         changed
     }
 
-    fn begin_change(&self, what: String) -> PendingChange {
+    pub(crate) fn begin_change(&self, what: String) -> PendingChange {
         let account = self.services.account.as_ref();
         PendingChange::begin(account, authorization::AUDIT_REQUEST_NAME, what)
     }
@@ -289,6 +289,18 @@ impl Server {
         {
             let message = format!(
                 "{id} has not started: {failure}. Unless it begins at 'earliest', it may skip what is written until it does"
+            );
+            warnings.push(json!({ "message": message }));
+        }
+        let copier = created
+            .as_ref()
+            .filter(|source| source.keeps_rows() && source.query.is_none())
+            .and_then(|source| Some(self.shared().copiers.get(&source.topic)?.await_start()));
+        if let Some(start) = copier
+            && let Some(failure) = start.await
+        {
+            let message = format!(
+                "The table loses its rows to its topic's retention until they can be copied: {failure}"
             );
             warnings.push(json!({ "message": message }));
         }

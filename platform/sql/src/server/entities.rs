@@ -134,6 +134,7 @@ pub(crate) fn command_id(statement: &Statement) -> String {
         Statement::Drop { kind: what, name, .. } => format!("{}/{name}/drop", kind(what)),
         Statement::AlterSource { kind: what, name, .. } => format!("{}/{name}/alter", kind(what)),
         Statement::Insert { target, .. } => format!("stream/{target}/create"),
+        Statement::Delete { table, .. } => format!("table/{table}/delete"),
         Statement::CreateType { name, .. } => format!("type/{name}/create"),
         Statement::DropType { name, .. } => format!("type/{name}/drop"),
         Statement::Control { what, query } => {

@@ -207,7 +207,7 @@ pub(crate) async fn describe_topic(admin: &Admin, topic: &Str) -> Result<(i32, S
 
 /// Returns the name of a sub-topology's changelog topic. The name includes the version of the encoding in
 /// `engine::state`.
-fn changelog_name(query: &str, part: usize) -> String {
+pub(crate) fn changelog_name(query: &str, part: usize) -> String {
     format!("{}State-{part}-v2-changelog", internal_prefix(query))
 }
 

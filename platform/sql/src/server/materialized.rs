@@ -4,38 +4,44 @@
 //! it. Every node can thus serve all keys, wherever the tasks of queries run. A pull query first waits until the copy
 //! has all records that were committed when the query began. A copy is only a cache, and is dropped when no query has
 //! used it for a while.
+//!
+//! DELETE needs to know which records have a key, since compaction compares bytes within one partition. It gets a copy with
+//! [another content](TableContent) for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Consumer, StartPosition};
 use klamm_client::{Admin, Cluster, Error};
 use klamm_http::Account;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
-use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_support::clock::unix_ms;
 use klamm_support::sync::lock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::ServerError;
 use super::event_time::EventTimeOrder;
+use super::foreign_tombstones::{HIDDEN_KEYS_MAX, HiddenKeys, TombstoneCheck};
 use super::memory::MemoryReservation;
-use super::partition_group::{self, PartitionGroup, TimedRecord};
+use super::partition_group::{PartitionGroup, TimedRecord};
 use super::processing_log::{ErrorCounts, ErrorOrigin};
 use super::schemas::SchemaCache;
 use super::services::QueryServices;
 use super::state_dir::MemtableQuota;
 use super::store::PersistentStore;
 use super::system::spawn_thread;
+use super::table_copies::Backfill;
+use super::topic_reads::stable_ends;
 use crate::catalog::{Catalog, DataSource, WindowKind};
-use crate::engine::{MemoryStore, StateStore, Task, TaskOutput, Topology};
+use crate::engine::{InputRecord, MemoryStore, RowEvent, StateStore, Task, TaskOutput, Topology, prefix_end};
 use crate::lookup::{KeySpan, stored_key};
 use crate::plan::{PlanNode, SourceNode};
-use crate::value::{Row, decode_row, encode_row};
+use crate::value::{Row, Value, decode_row, encode_row};
 
 /// The maximum number of materialized tables on a node. Beyond it, the least recently used one is dropped.
 const TABLES_MAX: usize = 100;
@@ -53,12 +59,58 @@ const CATCH_UP_POLL_TIMEOUT: Duration = Duration::from_millis(1);
 /// The bytes of rows in one page. Other queries are served between the pages of a scan.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// A table is rebuilt once at least this many of its offsets have expired, if they also outnumber the remaining ones.
+/// A windowed table is rebuilt once at least this many of its offsets have expired, if they also outnumber the remaining ones.
 const EXPIRED_MIN: i64 = 100_000;
 
 /// One page of a scan: the rows as `engine` reads them, the spans that remain, and the counts of records that could not
 /// be read.
 pub(crate) type Page = (Vec<Row>, VecDeque<KeySpan>, ErrorCounts);
+
+/// What a copy stores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TableContent {
+    /// The latest row of each key and window.
+    Rows,
+    /// A [`KeyLocation`] for each partition and each encoding in which a key has a record that no tombstone follows.
+    Locations,
+}
+
+/// The latest record with certain key bytes in one partition.
+pub(crate) struct KeyLocation {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp_ms: i64,
+    pub key: Vec<u8>,
+}
+
+impl KeyLocation {
+    fn encode(record: &InputRecord) -> Vec<u8> {
+        encode_row(&[
+            Value::Integer(record.partition),
+            Value::BigInt(record.offset),
+            Value::BigInt(record.timestamp),
+            Value::Bytes(record.key.as_deref().unwrap_or_default().into()),
+        ])
+    }
+
+    fn from_row(row: &[Value]) -> Option<KeyLocation> {
+        let [
+            Value::Integer(partition),
+            Value::BigInt(offset),
+            Value::BigInt(timestamp_ms),
+            Value::Bytes(key),
+        ] = row
+        else {
+            return None;
+        };
+        Some(KeyLocation {
+            partition: *partition,
+            offset: *offset,
+            timestamp_ms: *timestamp_ms,
+            key: key.to_vec(),
+        })
+    }
+}
 
 struct PageRequest {
     spans: VecDeque<KeySpan>,
@@ -76,18 +128,21 @@ struct TableHandle {
 /// The materialized tables, keyed by table name and by the user whose rights and quotas apply. Each query has only one
 /// request in flight, which bounds the channels.
 #[derive(Default)]
-pub(crate) struct MaterializedTables(Mutex<BTreeMap<TableKey, TableHandle>>);
+pub(crate) struct MaterializedTables {
+    handles: Mutex<BTreeMap<TableKey, TableHandle>>,
+    pub hidden_keys: Arc<HiddenKeys>,
+}
 
-type TableKey = (String, Option<String>);
+type TableKey = (String, Option<String>, TableContent);
 
 impl MaterializedTables {
     fn all(&self) -> MutexGuard<'_, BTreeMap<TableKey, TableHandle>> {
-        lock(&self.0)
+        lock(&self.handles)
     }
 
     /// Stops materializing the tables that were dropped or changed.
     pub(crate) fn retain(&self, catalog: &Catalog) {
-        self.all().retain(|(name, _), handle| {
+        self.all().retain(|(name, ..), handle| {
             catalog
                 .get(name)
                 .is_some_and(|source| is_same(source, &handle.source))
@@ -102,6 +157,44 @@ impl MaterializedTables {
         spans: &VecDeque<KeySpan>,
         is_first: bool,
     ) -> Result<Page, ServerError> {
+        self.read_page(services, source, TableContent::Rows, spans, is_first)
+            .await
+    }
+
+    /// Finds the records of a key, in all of its windows.
+    pub(crate) async fn locate(
+        &self,
+        services: &QueryServices,
+        source: &DataSource,
+        key: &[Value],
+    ) -> Result<Vec<KeyLocation>, ServerError> {
+        let prefix = stored_key(key, &source.key, None).ok_or_else(wrong_key_types)?;
+        let mut spans = VecDeque::from([KeySpan::Range(prefix.clone(), prefix_end(&prefix))]);
+        let mut locations = Vec::new();
+        let mut is_first = true;
+        while !spans.is_empty() {
+            let page = self.read_page(
+                services,
+                source,
+                TableContent::Locations,
+                &spans,
+                std::mem::take(&mut is_first),
+            );
+            let (rows, left, _) = page.await?;
+            locations.extend(rows.iter().filter_map(|row| KeyLocation::from_row(row)));
+            spans = left;
+        }
+        Ok(locations)
+    }
+
+    async fn read_page(
+        &self,
+        services: &QueryServices,
+        source: &DataSource,
+        content: TableContent,
+        spans: &VecDeque<KeySpan>,
+        is_first: bool,
+    ) -> Result<Page, ServerError> {
         // Retry, because the table's thread may exit just as the request is sent.
         for _ in 0..3 {
             let (responder, receiver) = oneshot::channel();
@@ -110,7 +203,7 @@ impl MaterializedTables {
                 is_first,
                 responder,
             };
-            self.send(services, source, request)?;
+            self.send(services, source, content, request)?;
             if let Ok(page) = receiver.await {
                 return Ok(page?);
             }
@@ -125,12 +218,14 @@ impl MaterializedTables {
         &self,
         services: &QueryServices,
         source: &DataSource,
+        content: TableContent,
         request: PageRequest,
     ) -> std::io::Result<()> {
         let mut all = self.all();
         let key = (
             source.name.clone(),
             services.account.as_ref().map(Account::stored),
+            content,
         );
         let known = all.remove(&key);
         let mut handle =
@@ -139,7 +234,10 @@ impl MaterializedTables {
                 None => {
                     let (requests, waiting) = mpsc::unbounded_channel();
                     let (services, table) = (services.clone(), source.clone());
-                    spawn_thread("sql-table", async move || run(&services, &table, waiting).await)?;
+                    let hidden_keys = Arc::clone(&self.hidden_keys);
+                    spawn_thread("sql-table", async move || {
+                        run(&services, &table, content, &hidden_keys, waiting).await
+                    })?;
                     TableHandle {
                         source: source.clone(),
                         requests,
@@ -159,6 +257,10 @@ impl MaterializedTables {
     }
 }
 
+fn wrong_key_types() -> String {
+    "a key does not have the types of its columns".to_owned()
+}
+
 /// Compares two definitions without their statements, which a user's view may hide.
 fn is_same(one: &DataSource, other: &DataSource) -> bool {
     let statement = one.statement.clone();
@@ -171,14 +273,16 @@ fn is_same(one: &DataSource, other: &DataSource) -> bool {
 async fn run(
     services: &QueryServices,
     source: &DataSource,
+    content: TableContent,
+    hidden_keys: &HiddenKeys,
     mut waiting: mpsc::UnboundedReceiver<PageRequest>,
 ) {
     let (path, mut taken) = (services.state.for_table(), Vec::new());
     let ended = async {
         let _memory = MemoryReservation::for_task().map_err(ServerError::Unavailable)?;
-        MaterializedTable::open(services, source, &path)
+        MaterializedTable::open(services, source, content, &path)
             .await?
-            .serve(&mut waiting, &mut taken)
+            .serve(&mut waiting, &mut taken, hidden_keys)
             .await
     };
     let ended = ended.await;
@@ -217,10 +321,8 @@ impl OffsetRanges {
         let starts: BTreeMap<_, _> = starts
             .map(|(topic_partition, found)| (topic_partition, found.offset.unwrap_or(0)))
             .collect();
-        let ends = admin
-            .cluster()
-            .retrying(|| stable_ends(admin.cluster(), topic, &starts))
-            .await?;
+        let partitions = i32::try_from(starts.len()).unwrap_or(i32::MAX);
+        let ends = stable_ends(admin.cluster(), topic, partitions).await?;
         Ok(OffsetRanges {
             topic_id: found.id.to_string(),
             starts,
@@ -229,66 +331,22 @@ impl OffsetRanges {
     }
 }
 
-/// The last stable offsets of some partitions. The high watermarks would make each query wait for open transactions.
-async fn stable_ends(
-    cluster: &Cluster,
-    topic: &Str,
-    topic_partitions: &BTreeMap<TopicPartition, i64>,
-) -> Result<BTreeMap<TopicPartition, i64>, Error> {
-    let mut by_leader: BTreeMap<i32, Vec<_>> = BTreeMap::new();
-    for &(_, partition_index) in topic_partitions.keys() {
-        let latest = ListOffsetsPartition {
-            partition_index,
-            timestamp: -1,
-            ..Default::default()
-        };
-        by_leader
-            .entry(cluster.leader(topic, partition_index).await?)
-            .or_default()
-            .push(latest);
-    }
-    let mut ends = BTreeMap::new();
-    for (leader, partitions) in by_leader {
-        let request = ListOffsetsRequest {
-            replica_id: -1,
-            isolation_level: 1,
-            topics: vec![ListOffsetsTopic {
-                name: topic.clone(),
-                partitions,
-            }],
-            timeout_ms: 30_000,
-        };
-        for found in cluster
-            .call(leader, &request)
-            .await?
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions)
-        {
-            if let Err(error) = Error::check(
-                || format!("looking up the end of {topic}"),
-                found.error_code,
-                None,
-            ) {
-                cluster.refresh(Some(std::slice::from_ref(topic)), false).await?;
-                return Err(error);
-            }
-            ends.insert((topic.clone(), found.partition_index), found.offset);
-        }
-    }
-    Ok(ends)
-}
-
 /// The latest row of each key of a table.
 struct MaterializedTable<'a> {
     services: &'a QueryServices,
     source: &'a DataSource,
+    content: TableContent,
     topic: Str,
     admin: Admin,
     /// The topic's offsets when materialization began, and at the last query.
     first: OffsetRanges,
     last: OffsetRanges,
     consumer: Consumer,
+    backfill: Backfill,
+    /// `None` unless an aggregate writes the table.
+    tombstones: Option<TombstoneCheck>,
+    /// By stored key, the keys whose last record so far is a foreign tombstone.
+    hidden: BTreeMap<Vec<u8>, Row>,
     /// Merges the partitions by event time, because equal keys may be in different partitions.
     partition_group: PartitionGroup,
     order: EventTimeOrder,
@@ -308,6 +366,7 @@ impl<'a> MaterializedTable<'a> {
     async fn open(
         services: &'a QueryServices,
         source: &'a DataSource,
+        content: TableContent,
         path: &Path,
     ) -> Result<MaterializedTable<'a>, ServerError> {
         let admin = Admin::new(Cluster::connect(services.options.clone()).await?);
@@ -315,15 +374,21 @@ impl<'a> MaterializedTable<'a> {
         let first = OffsetRanges::fetch(&admin, &topic).await?;
         let starts = first
             .starts
-            .iter()
-            .map(|(topic_partition, start)| (topic_partition.clone(), StartPosition::Offset(*start)));
+            .keys()
+            .map(|topic_partition| (topic_partition.clone(), StartPosition::Time(TimeSpec::Earliest)));
         let read = PlanNode::Read(Box::new(SourceNode {
             source: source.clone(),
         }));
         let topology = Arc::new(Topology::new(&read));
+        let mut backfill = Backfill::new(services, &topology);
+        let is_aggregate = services.metastore.borrow().aggregate_of(source).is_some();
         Ok(MaterializedTable {
             order: EventTimeOrder::new(&topology),
-            consumer: partition_group::consumer(admin.cluster(), starts.collect()),
+            consumer: backfill.consumer(admin.cluster(), starts.collect()),
+            backfill,
+            tombstones: is_aggregate.then(|| TombstoneCheck::new(admin.cluster().clone(), topic.clone())),
+            hidden: BTreeMap::new(),
+            content,
             partition_group: PartitionGroup::new(first.starts.keys().cloned()),
             schemas: SchemaCache::new(&services.registry),
             task: Task::new(topology, 0, &mut MemoryStore::default()),
@@ -347,6 +412,7 @@ impl<'a> MaterializedTable<'a> {
         mut self,
         waiting: &mut mpsc::UnboundedReceiver<PageRequest>,
         taken: &mut Vec<PageRequest>,
+        hidden_keys: &HiddenKeys,
     ) -> Result<(), ServerError> {
         let mut used = None;
         while used.is_none_or(|used: Instant| used.elapsed() < UNUSED_MAX) {
@@ -363,6 +429,9 @@ impl<'a> MaterializedTable<'a> {
                 if !self.fits_topic() {
                     break;
                 }
+                // A cancelled poll may have skipped deleted offsets, which the backfill has yet to learn.
+                self.enqueue(Vec::new()).await?;
+                self.apply().await?;
                 while self.is_behind() {
                     if waiting.is_closed() && taken.iter().all(|request| request.responder.is_closed()) {
                         return Ok(());
@@ -371,6 +440,9 @@ impl<'a> MaterializedTable<'a> {
                     self.enqueue(fetched).await?;
                     self.apply().await?;
                 }
+            }
+            if !self.hidden.is_empty() && self.consumer.is_at_end() && !self.partition_group.has_records() {
+                hidden_keys.add(&self.source.name, std::mem::take(&mut self.hidden).into_values());
             }
             while let Some(request) = taken.last_mut() {
                 let spans = std::mem::take(&mut request.spans);
@@ -383,14 +455,14 @@ impl<'a> MaterializedTable<'a> {
         Ok(())
     }
 
-    /// False if the topic was created anew or has more partitions, or if most of the copy has expired.
+    /// False if the topic was created anew or has more partitions, or if most of its windows have expired.
     fn fits_topic(&self) -> bool {
         let (first, last) = (&self.first, &self.last);
         let sum = |offsets: &BTreeMap<TopicPartition, i64>| offsets.values().sum::<i64>();
         let expired = sum(&last.starts) - sum(&first.starts);
         first.topic_id == last.topic_id
             && first.starts.len() == last.starts.len()
-            && expired <= EXPIRED_MIN.max(sum(&last.ends) - sum(&last.starts))
+            && (self.source.keeps_rows() || expired <= EXPIRED_MIN.max(sum(&last.ends) - sum(&last.starts)))
     }
 
     fn is_behind(&self) -> bool {
@@ -408,9 +480,9 @@ impl<'a> MaterializedTable<'a> {
 
     /// Fetches more records. This method is cancel safe.
     async fn fetch(&mut self, within: Duration) -> Result<Vec<ConsumedRecord>, ServerError> {
-        self.partition_group.hold(&mut self.consumer);
+        self.backfill.hold(&mut self.partition_group, &mut self.consumer);
         // Buffered records may be waiting only for an empty Fetch response of another partition.
-        let within = if self.partition_group.head_offsets().next().is_some() {
+        let within = if self.backfill.has_work() || self.partition_group.has_records() {
             CATCH_UP_POLL_TIMEOUT
         } else {
             within
@@ -418,7 +490,8 @@ impl<'a> MaterializedTable<'a> {
         Ok(self.consumer.poll(within).await?)
     }
 
-    async fn enqueue(&mut self, records: Vec<ConsumedRecord>) -> Result<(), ServerError> {
+    async fn enqueue(&mut self, mut records: Vec<ConsumedRecord>) -> Result<(), ServerError> {
+        self.backfill.fill(&mut self.consumer, &mut records).await?;
         let (is_merged, now_ms) = (self.first.starts.len() > 1, unix_ms());
         for record in records {
             if is_merged {
@@ -458,11 +531,27 @@ impl<'a> MaterializedTable<'a> {
                     record: &record,
                 };
                 self.faults
-                    .note(record_error, origin, self.services.log.as_ref())
+                    .note(
+                        record_error,
+                        origin,
+                        self.services
+                            .log
+                            .as_ref()
+                            .filter(|_| self.content == TableContent::Rows),
+                    )
                     .await;
             }
             for output in done.outputs {
                 let TaskOutput::Row(event) = output else { continue };
+                let key = self.stored_key(&event, &record).ok_or_else(wrong_key_types)?;
+                if self.tombstones.is_some() && self.ignores(&key, &event, &record).await? {
+                    continue;
+                }
+                if self.content == TableContent::Locations {
+                    let location = event.row.map(|_| KeyLocation::encode(&record));
+                    self.store.apply(&key, location.as_deref());
+                    continue;
+                }
                 let time = event.row.as_ref().and_then(|row| window_time(source, row));
                 // One window from the future must not make the present ones expire.
                 if let Some(time) = time.filter(|time| *time <= unix_ms()) {
@@ -470,10 +559,6 @@ impl<'a> MaterializedTable<'a> {
                     *latest = time.max(*latest);
                     self.purged_ms.entry(record.partition).or_insert(time);
                 }
-                let key = event
-                    .key
-                    .and_then(|key| stored_key(&key, &source.key, event.window));
-                let key = key.ok_or_else(|| "a key does not have the types of its columns".to_owned())?;
                 // The merge orders only the records that exist already. An older row may be written later.
                 if source.timestamp.is_some()
                     && self.first.starts.len() > 1
@@ -493,6 +578,52 @@ impl<'a> MaterializedTable<'a> {
         }
         self.memtable_quota.count(self.store.memory_bytes());
         Ok(())
+    }
+
+    fn stored_key(&self, event: &RowEvent, record: &InputRecord) -> Option<Vec<u8>> {
+        let key = event.key.as_ref()?;
+        let columns = &self.source.key;
+        Some(match self.content {
+            TableContent::Rows => stored_key(key, columns, event.window)?,
+            TableContent::Locations => {
+                let hash = digest(&SHA256, record.key.as_ref()?);
+                [
+                    &stored_key(key, columns, None)?[..],
+                    &record.partition.to_be_bytes(),
+                    hash.as_ref(),
+                ]
+                .concat()
+            }
+        })
+    }
+
+    /// Whether a change of an aggregate's table is a [foreign tombstone](super::foreign_tombstones) for a row of the query.
+    async fn ignores(&mut self, key: &[u8], event: &RowEvent, record: &InputRecord) -> Result<bool, Error> {
+        self.hidden.remove(key);
+        let Some(tombstones) = self.tombstones.as_mut().filter(|_| event.row.is_none()) else {
+            return Ok(false);
+        };
+        if !tombstones.is_foreign(record).await? {
+            return Ok(false);
+        }
+        let stored = self.store.get(key).and_then(|stored| decode_row(&stored));
+        let position = stored.and_then(|row| match self.content {
+            TableContent::Rows => Some(self.source.partition_and_offset(&row)),
+            TableContent::Locations => {
+                KeyLocation::from_row(&row).map(|location| (location.partition, location.offset))
+            }
+        });
+        // A tool that has copied the topic from another cluster may have written all of it without transactions.
+        if let Some((partition, offset)) = position
+            && !tombstones.is_transactional(partition, offset).await?
+        {
+            return Ok(false);
+        }
+        if self.content == TableContent::Rows && self.hidden.len() < HIDDEN_KEYS_MAX {
+            self.hidden
+                .insert(key.to_vec(), event.key.clone().unwrap_or_default());
+        }
+        Ok(true)
     }
 
     /// Writes the memtable to the disk. Each time that half of the RETENTION has passed, it also removes expired windows.
@@ -536,7 +667,9 @@ impl<'a> MaterializedTable<'a> {
             }
         }
         self.store.check()?;
-        rows.retain(|row| !self.has_expired(row));
+        if self.content == TableContent::Rows && !self.source.keeps_rows() {
+            rows.retain(|row| !self.has_expired(row));
+        }
         Ok((rows, spans, self.faults.clone()))
     }
 

@@ -1,4 +1,4 @@
-//! [`MemoryReservation`]: the in-memory state of one transient query or request. One that needs more than its pool has
+//! [`MemoryReservation`]: the in-memory state of one transient query or request, or a record cache. One that needs more than its pool has
 //! left fails, and the others continue.
 
 use klamm_support::memory;

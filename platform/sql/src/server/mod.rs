@@ -5,7 +5,7 @@
 //! `ddl`, `explain`, `entities`). `processing_log` counts and logs the records that queries cannot process.
 //! `authorization` decides what a Kafka user may see and change. Queries share a `thread_pool` and the connections in
 //! `services`. `connectors` runs connector statements through the client in `connect`. `watermark` keeps event time in
-//! order between tasks.
+//! order between tasks. `table_copies` keeps rows beyond a topic's retention, and `deletes` removes them.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
@@ -29,11 +29,14 @@ mod connect;
 mod connectors;
 mod consumers;
 mod ddl;
+mod deletes;
 mod entities;
 mod error;
 mod event_time;
 mod explain;
+mod foreign_tombstones;
 mod inserts;
+mod key_requests;
 mod layout;
 mod materialized;
 mod memory;
@@ -54,7 +57,9 @@ mod state_dir;
 mod statements;
 mod store;
 mod system;
+mod table_copies;
 mod thread_pool;
+mod topic_reads;
 mod transient;
 mod transient_store;
 mod watermark;
@@ -119,6 +124,8 @@ pub fn part(brokers: Option<Arc<dyn BrokerAuth>>, options: Options, state_dir: P
     servers.retain(|server| server.strong_count() > 0);
     servers.push(Arc::downgrade(&server));
     let following = tokio::spawn(commands::follow(Arc::clone(&server)));
+    let rewriter = Arc::clone(&server);
+    let rewriting = tokio::spawn(async move { rewriter.rewrite_hidden_rows().await });
     let mut part = PlatformService::new("SQL", rest::router(Arc::clone(&server)), rest::refuse);
     part.limits = klamm_http::Limits::for_parsed_bodies();
     let watched = Arc::clone(&server);
@@ -127,6 +134,7 @@ pub fn part(brokers: Option<Arc<dyn BrokerAuth>>, options: Options, state_dir: P
     part.close = Box::new(move || closing.end_transient_queries());
     part.stop = Box::pin(async move {
         following.abort();
+        rewriting.abort();
         server.stop().await;
     });
     part

@@ -1,9 +1,13 @@
 //! ksqlDB's names for the topics and the group of a query.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use klamm_protocol::Str;
 
 /// The default prefix of ksqlDB's internal topics.
 const SERVICE: &str = "_confluent-ksql-default_";
+
+/// A longer name is cut, and gets its hash. No topic's name may have more than 249 characters.
+const COPY_NAME_CHARS: usize = 200;
 
 pub(crate) fn internal_prefix(query: &str) -> String {
     format!("{SERVICE}query_{query}-")
@@ -15,6 +19,16 @@ pub(crate) fn repartition_topic(query: &str, suffix: &str) -> Str {
 
 pub(crate) fn offsets_topic(query: &str) -> Str {
     (internal_prefix(query) + "offsets").into()
+}
+
+/// The name of a topic's compacted copy, and of the transactions that write it. It has the prefix of the queries' topics, to
+/// which a separate server has rights. No query's id is in lower case.
+pub(crate) fn copy_topic(topic: &str) -> Str {
+    let mut name = format!("{}{topic:.COPY_NAME_CHARS$}", internal_prefix("copy"));
+    if topic.len() >= COPY_NAME_CHARS {
+        name += &hex::encode(&digest(&SHA256, topic.as_bytes()).as_ref()[..6]);
+    }
+    name.into()
 }
 
 /// Returns the query among `ids` that owns this internal topic. A prefix match is not enough, because the topics of

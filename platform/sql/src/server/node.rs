@@ -17,6 +17,7 @@ use super::authorization::{self, Owners};
 use super::commands::QueryRunner;
 use super::error::ServerError;
 use super::materialized::MaterializedTables;
+use super::names::copy_topic;
 use super::persistent::QueryHealth;
 use super::processing_log::ProcessingLog;
 use super::saved_offsets::AccountsByTask;
@@ -24,9 +25,11 @@ use super::schemas::SchemaCache;
 use super::services::{QueryServices, RegistryHandle};
 use super::state_dir::StateDir;
 use super::system::run_on_large_stack;
+use super::table_copies::CopierHandle;
 use super::transient::TransientEntry;
 use crate::catalog::{Catalog, DataSource};
 use crate::engine::OutputRecord;
+use crate::language::SourceKind;
 use crate::metastore::{Metastore, PersistentQuery, StatementEffects};
 
 /// How many requests may parse or plan statements at once. A long one takes seconds and much memory, and others wait.
@@ -74,6 +77,8 @@ pub(crate) struct SharedState {
     /// Whether this node has read the command topic to its end once.
     pub has_replayed: bool,
     pub runners: BTreeMap<String, QueryRunner>,
+    /// By the topic that they copy.
+    pub copiers: BTreeMap<String, CopierHandle>,
     /// The accounts with which the runners of queries have ended, as after PAUSE.
     pub last_accounts: BTreeMap<String, AccountsByTask>,
     /// The transient queries, by their ids.
@@ -160,6 +165,14 @@ impl Server {
         mut written: OutputRecord,
     ) -> Result<Delivery, ServerError> {
         self.require(Operation::Write, &source.topic)?;
+        if source.kind == SourceKind::Table
+            && let Some(query) = self.full_metastore().0.aggregate_of(source)
+        {
+            return Err(ServerError::Message(format!(
+                "Cannot insert values into {}: {} would replace the row with the one in its state. Insert into that query's source",
+                source.name, query.id
+            )));
+        }
         if source.key_format.kind.has_schema() || source.value_format.kind.has_schema() {
             let mut schemas = self.schemas.lock().await;
             written = schemas.encode_insert(source, written).await?;
@@ -179,7 +192,8 @@ impl Server {
         Ok(self.send(record).await?.written().await?.offset)
     }
 
-    async fn send(&self, record: ProducerRecord) -> Result<Delivery, ServerError> {
+    /// Sends a record, without waiting for the acknowledgement.
+    pub(crate) async fn send(&self, record: ProducerRecord) -> Result<Delivery, ServerError> {
         let begin = async || {
             let options = ProducerOptions {
                 linger: Duration::ZERO,
@@ -254,7 +268,15 @@ impl Server {
                 has_failed,
             }
         });
-        work.collect()
+        // A table whose copy has failed loses rows like the result of a failed query.
+        let failed = shared.copiers.iter().filter(|(_, copier)| copier.has_failed());
+        let failed = failed.map(|(topic, _)| WorkStatus {
+            kind: WorkKind::Query,
+            name: copy_topic(topic).to_string(),
+            running: 0,
+            has_failed: true,
+        });
+        work.chain(failed).collect()
     }
 
     /// The accounts of a query's tasks on this node. Those of an ended runner count until the next one has its tasks.
@@ -279,6 +301,7 @@ impl Server {
 
     pub(crate) async fn stop(&self) {
         self.tables.retain(&Catalog::default());
+        self.shared().copiers.clear();
         let runners = std::mem::take(&mut self.shared().runners);
         for runner in runners.values() {
             runner.request_stop();

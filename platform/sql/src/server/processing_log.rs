@@ -114,7 +114,9 @@ impl ErrorCounts {
             counted.sample.clone_from(&message);
         }
         counted.count += 1;
-        counted.dropped_at = record_error.reason.drops_rows().then(Instant::now);
+        if record_error.reason.drops_rows() {
+            counted.dropped_at = Some(Instant::now());
+        }
         self.faults += 1;
         if let Some(log) = log {
             log.write(entry(record_error.reason, &logged, origin).to_string())
@@ -141,15 +143,17 @@ impl ErrorCounts {
     /// A sentence about the records whose keys, values or TIMESTAMP columns could not be read, if there are any.
     pub(crate) fn unreadable(&self) -> Option<String> {
         let of = |(reason, part): (RecordErrorKind, &str)| {
-            let ReasonCount { count, sample, .. } = self.faults_by_reason.get(reason.name())?;
+            let counted = self.faults_by_reason.get(reason.name());
+            let ReasonCount { count, sample, .. } = counted.filter(|counted| counted.dropped_at.is_some())?;
             Some(format!(
-                "Records left out because their {part} cannot be read: {count}. The first is in {sample}"
+                "Records left out because their {part}: {count}. The first is in {sample}"
             ))
         };
         let all = [
-            (RecordErrorKind::UnreadableKey, "keys"),
-            (RecordErrorKind::UnreadableValue, "values"),
-            (RecordErrorKind::NoTimestamp, "timestamps"),
+            (RecordErrorKind::UnreadableKey, "keys cannot be read"),
+            (RecordErrorKind::NullPrimaryKey, "keys are NULL"),
+            (RecordErrorKind::UnreadableValue, "values cannot be read"),
+            (RecordErrorKind::NoTimestamp, "timestamps cannot be read"),
         ];
         all.into_iter()
             .filter_map(of)

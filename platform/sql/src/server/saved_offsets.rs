@@ -7,16 +7,16 @@
 //! key TOPIC-PARTITION        the offset of the last transaction, as JSON
 //! key copy:TOPIC-PARTITION   the group's offset when a node last started, or resumed the query
 //! key account:TASK           the records that the task has read, written and left out, as JSON
+//! key request:ID:PARTITION   see `key_requests`
 //! ```
 //!
 //! The copies cover what no transaction has saved: the start of a new query, and the progress of an earlier version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use klamm_client::admin::{CommittedOffset, TimeSpec};
-use klamm_client::consumer::{ConsumedRecord, StartPosition};
+use klamm_client::consumer::ConsumedRecord;
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Error, Producer};
 use klamm_monitoring::account::RecordAccount;
@@ -27,15 +27,12 @@ use serde::{Deserialize, Serialize};
 use super::error::ServerError;
 use super::layout::{create_internal, describe_topic};
 use super::names::{group_id, offsets_topic};
-use super::partition_group;
 use super::record_limits::{CLEANUP_POLICY, SEGMENT_BYTES};
+use super::topic_reads::read_ranges;
 use super::watermark::InputProgress;
 
 /// The topic is read whole, and its last segment is never compacted.
 const CONFIGS: [(&str, &str); 2] = [(CLEANUP_POLICY, "compact"), (SEGMENT_BYTES, "4194304")];
-
-/// A Fetch that returns only transaction markers does not end a poll.
-const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
 const ACCOUNT_PREFIX: &str = "account:";
 
@@ -284,30 +281,19 @@ pub(crate) async fn have_committed_records(
 }
 
 /// Visits the committed records of some partitions, and waits for the transactions that are open now.
-async fn read_committed(
+pub(crate) async fn read_committed(
     cluster: &Cluster,
     partitions: &[TopicPartition],
-    mut visit: impl FnMut(ConsumedRecord) -> ControlFlow<()>,
+    visit: impl FnMut(ConsumedRecord) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let requested = partitions
         .iter()
         .map(|partition| (partition.clone(), TimeSpec::Latest));
-    let mut ends = Admin::new(cluster.clone()).offsets(&requested.collect()).await?;
-    ends.retain(|_, end| end.offset > Some(0));
-    let starts = ends
-        .keys()
-        .map(|partition| (partition.clone(), StartPosition::Time(TimeSpec::Earliest)));
-    let mut consumer = partition_group::consumer(cluster, starts.collect());
-    while !ends.is_empty() {
-        for record in consumer.poll(POLL_TIMEOUT).await? {
-            if visit(record).is_break() {
-                return Ok(());
-            }
-        }
-        let positions = consumer.positions();
-        ends.retain(|partition, end| positions.get(partition).copied() < end.offset);
-    }
-    Ok(())
+    let ends = Admin::new(cluster.clone()).offsets(&requested.collect()).await?;
+    let ranges = ends
+        .into_iter()
+        .map(|(partition, end)| (partition, 0..end.offset.unwrap_or(0)));
+    read_ranges(cluster, ranges.collect(), visit).await
 }
 
 #[cfg(test)]

@@ -121,10 +121,7 @@ impl SubjectFormat<'_> {
     fn schema(&self) -> SchemaCandidate {
         let (text, language) = match self.format.kind {
             FormatKind::JsonSchema => (json_schema::schema(self.columns, self.is_unwrapped()), "JSON"),
-            FormatKind::Protobuf => (
-                protobuf::schema(self.columns, self.side, self.format.full_name.as_deref()),
-                "PROTOBUF",
-            ),
+            FormatKind::Protobuf => (self.protobuf_schema(), "PROTOBUF"),
             _ => {
                 let name = self.format.full_name.as_deref();
                 let text = avro::schema(self.columns, self.is_unwrapped(), self.side, self.topic, name);
@@ -136,6 +133,11 @@ impl SubjectFormat<'_> {
             schema_type: Some(language.to_owned()),
             ..SchemaCandidate::default()
         }
+    }
+
+    fn protobuf_schema(&self) -> String {
+        let full_name = self.format.full_name.as_deref();
+        protobuf::schema(self.columns, self.side, full_name, self.format.nulls)
     }
 
     /// Takes the key's or value's row out of a record, and leaves the window suffix. Returns `None` if the key or value
@@ -182,12 +184,7 @@ impl SubjectFormat<'_> {
             return false;
         };
         self.side == RecordSide::Key
-            && MessageCodec::parse(&protobuf::schema(
-                self.columns,
-                self.side,
-                self.format.full_name.as_deref(),
-            ))
-            .is_ok_and(|own| first(&own) == first(messages))
+            && MessageCodec::parse(&self.protobuf_schema()).is_ok_and(|own| first(&own) == first(messages))
     }
 }
 
@@ -604,7 +601,7 @@ impl SchemaCache {
                 &[],
                 ConverterOptions::default(),
             )?),
-            FormatKind::Protobuf => Some(protobuf::codec(part.columns)?),
+            FormatKind::Protobuf => Some(protobuf::codec(part.columns, part.format.nulls)?),
             _ => None,
         };
         self.written[part.side as usize].insert(part.topic.to_owned(), (version.id, schema));

@@ -184,6 +184,12 @@ impl Server {
                 self.insert(&source, row).await.map_err(refused)?;
                 None
             }
+            statement @ Statement::Delete { table, filter } => {
+                self.delete(statement, table, filter.as_ref())
+                    .await
+                    .map_err(refused)?;
+                None
+            }
             Statement::List(list) => Some(self.list(list, text, session).await.map_err(refused)?),
             Statement::Describe { name, extended } => {
                 let source = self.metastore().source(name).cloned();

@@ -32,11 +32,12 @@ use super::event_time::EventTimeOrder;
 use super::materialized::MaterializedTables;
 use super::memory::{MemoryReservation, check_memory, record_cache, unsent_rows_bytes};
 use super::node::{RESERVED_QUERIES, Server, TRANSIENT_QUERIES_MAX};
-use super::partition_group::{self, IDLE_POLL_TIMEOUT, PartitionGroup};
+use super::partition_group::{IDLE_POLL_TIMEOUT, PartitionGroup};
 use super::processing_log::{ErrorCounts, ErrorOrigin};
 use super::schemas::SchemaCache;
 use super::services::QueryServices;
 use super::system::{random_u64, spawn_thread};
+use super::table_copies::Backfill;
 use super::thread_pool;
 use super::transient_store::TransientStore;
 use super::watermark::{InputScheduler, NextInput, Stage, UpstreamObserver, WaitReporter};
@@ -51,8 +52,8 @@ use crate::plan::{KeyColumn, QueryPlan};
 use crate::settings::Settings;
 use crate::value::{Row, Value};
 
-/// How long the record cache holds a row back while the query is catching up (ksqlDB: `commit.interval.ms`).
-const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the record cache holds a row back while the query is catching up. A client should get each change within a second.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many rows of a query wait for its client.
 const UNSENT_ROWS_MAX: usize = 256;
@@ -304,6 +305,8 @@ struct QueryExecutor<'a> {
     /// The memory of the state.
     share: MemoryReservation,
     cache: RecordCache,
+    /// When the cache got the first of its rows.
+    cached_since: Option<Instant>,
     left: u64,
     ended: Arc<AtomicBool>,
     rows: mpsc::Sender<RowResult>,
@@ -335,6 +338,7 @@ impl<'a> QueryExecutor<'a> {
             state,
             share: MemoryReservation::new(),
             cache: RecordCache::default(),
+            cached_since: None,
             left: plan.limit.unwrap_or(u64::MAX),
             ended,
             rows,
@@ -424,7 +428,8 @@ impl<'a> QueryExecutor<'a> {
             .map(|(topic_partition, _)| topic_partition.clone())
             .collect();
         let mut scheduler = InputScheduler::new(PartitionGroup::new(topic_partitions.clone()), |_| None);
-        let mut consumer = partition_group::consumer(&cluster, starts);
+        let mut backfill = Backfill::new(self.services, &self.topology);
+        let mut consumer = backfill.consumer(&cluster, starts);
         let is_finite = matches!(extent, ReadRange::Present | ReadRange::Sample(_));
         // Fix the end offsets first, because producers may write faster than this query reads.
         let mut ends = BTreeMap::new();
@@ -438,7 +443,6 @@ impl<'a> QueryExecutor<'a> {
             upstream = Some(UpstreamObserver::start(self.services, vec![stage]).await?);
         }
         let order = EventTimeOrder::new(&self.topology);
-        let mut flushed = Instant::now();
         let mut added = AddedPartitions::new();
         while !(self.is_over() || is_finite && scheduler.lag() == Some(0)) {
             scheduler.set_clock(unix_ms());
@@ -448,7 +452,15 @@ impl<'a> QueryExecutor<'a> {
                 self.may_spill |= scheduler.sorts();
             }
             if !scheduler.can_buffer() {
-                fetch_more(&mut scheduler, &mut consumer, &ends, &order, &mut self.schemas).await?;
+                fetch_more(
+                    &mut scheduler,
+                    &mut consumer,
+                    &mut backfill,
+                    &ends,
+                    &order,
+                    &mut self.schemas,
+                )
+                .await?;
             }
             if let Some(upstream) = &mut upstream {
                 scheduler.buffer_fetched(&mut self.state);
@@ -460,10 +472,8 @@ impl<'a> QueryExecutor<'a> {
             if !is_finite {
                 reporter.report(&self.id, &scheduler);
             }
-            if scheduler.lag() == Some(0) || flushed.elapsed() >= FLUSH_INTERVAL {
-                let rows = self.cache.flush();
-                self.send(rows).await;
-                flushed = Instant::now();
+            if scheduler.lag() == Some(0) || self.is_flush_due() {
+                self.flush_cache().await;
             }
             if !is_finite
                 && scheduler.lag() == Some(0)
@@ -471,7 +481,7 @@ impl<'a> QueryExecutor<'a> {
             {
                 topic_partitions = starts.iter().map(|(input, _)| input.clone()).collect();
                 scheduler = InputScheduler::new(PartitionGroup::new(topic_partitions.clone()), |_| None);
-                consumer = partition_group::consumer(&cluster, starts);
+                consumer = backfill.consumer(&cluster, starts);
             }
         }
         if is_finite { self.check_whole() } else { Ok(()) }
@@ -547,7 +557,21 @@ impl<'a> QueryExecutor<'a> {
             waiting.extend(self.deliver(done, topic, None, first).await?);
         }
         self.task.prepare_commit(&mut self.state);
+        if self.is_flush_due() {
+            self.flush_cache().await;
+        }
         self.bound_memory().await
+    }
+
+    fn is_flush_due(&self) -> bool {
+        self.cached_since
+            .is_some_and(|since| since.elapsed() >= FLUSH_INTERVAL)
+    }
+
+    async fn flush_cache(&mut self) {
+        self.cached_since = None;
+        let rows = self.cache.flush();
+        self.send(rows).await;
     }
 
     /// Reserves memory for the state and the cache, and frees some if the pool has too little.
@@ -561,8 +585,7 @@ impl<'a> QueryExecutor<'a> {
         if !is_large && self.share.hold(state_bytes + self.cache.bytes()).is_ok() {
             return Ok(());
         }
-        let rows = self.cache.flush();
-        self.send(rows).await;
+        self.flush_cache().await;
         if self.may_spill {
             self.state.spill(&self.services.state)?;
         }
@@ -602,6 +625,7 @@ impl<'a> QueryExecutor<'a> {
         }
         let mut outputs = done.outputs;
         self.cache.absorb(&mut outputs);
+        self.cached_since = (self.cache.bytes() > 0).then(|| self.cached_since.unwrap_or_else(Instant::now));
         Ok(self.send(outputs).await)
     }
 
@@ -683,23 +707,25 @@ async fn reserve_for(row: &[Value], unsent: &Arc<Semaphore>) -> Option<OwnedSema
 async fn fetch_more(
     scheduler: &mut InputScheduler,
     consumer: &mut Consumer,
+    backfill: &mut Backfill,
     ends: &BTreeMap<TopicPartition, i64>,
     order: &EventTimeOrder,
     schemas: &mut SchemaCache,
 ) -> Result<(), ServerError> {
     let end_of = |topic_partition: &TopicPartition| ends.get(topic_partition).copied().unwrap_or(i64::MAX);
-    scheduler.partition_group.hold(consumer);
+    backfill.hold(&mut scheduler.partition_group, consumer);
     for (topic_partition, next) in consumer.positions() {
         if next >= end_of(&topic_partition) && consumer.lag(&topic_partition).is_some() {
             consumer.hold(&topic_partition, true);
         }
     }
-    let within = if scheduler.sorts() && scheduler.lag() != Some(0) {
+    let within = if backfill.has_work() || scheduler.sorts() && scheduler.lag() != Some(0) {
         WAITING_POLL_TIMEOUT
     } else {
         IDLE_POLL_TIMEOUT
     };
-    let records = consumer.poll(within).await?;
+    let mut records = consumer.poll(within).await?;
+    backfill.fill(consumer, &mut records).await?;
     let now_ms = unix_ms();
     for record in records {
         if record.offset < end_of(&(record.topic.clone(), record.partition)) {

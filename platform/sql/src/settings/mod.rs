@@ -12,6 +12,9 @@ pub(crate) const DAY_MS: i64 = 24 * 3_600_000;
 /// The most threads of a query on one node. Each has its own transactions and buffers.
 const THREADS_MAX: usize = 8;
 
+/// The size of an aggregate's record cache, as in ksqlDB.
+const CACHE_BYTES_DEFAULT: usize = 10_000_000;
+
 /// Whether a new join with several partitions repartitions the sources that SQL has not written.
 pub(crate) const JOIN_REPARTITION: &str = "klamm.join.repartition";
 
@@ -33,6 +36,10 @@ pub(crate) struct QueryDefaults {
     pub grace_ms: Option<i64>,
     /// The most elements of COLLECT_LIST and COLLECT_SET.
     pub collect_max: Option<i64>,
+    /// Whether an aggregate writes every change of a row.
+    pub lacks_cache: bool,
+    /// Whether the formats of Protobuf write NULL as the zero of its type.
+    pub writes_null_as_zero: bool,
 }
 
 impl Settings {
@@ -77,11 +84,16 @@ impl Settings {
             .unwrap_or(DAY_MS.saturating_sub(size_ms).max(0))
     }
 
-    /// The size of the record cache; 0 if there is none.
-    pub(crate) fn cache_bytes(&self) -> usize {
+    /// The size of the record cache of a query that produces a table; 0 if there is none. Only an aggregate has one
+    /// by default, since the rows of other tables change no more often than those of their sources.
+    pub(crate) fn cache_bytes(&self, is_aggregate: bool) -> usize {
         let given = self.get("statestore.cache.max.bytes");
         let given = given.or_else(|| self.get("cache.max.bytes.buffering"));
-        given.and_then(|value| value.parse().ok()).unwrap_or(0)
+        let default = (is_aggregate && !self.defaults.lacks_cache).then_some(CACHE_BYTES_DEFAULT);
+        given
+            .and_then(|value| value.parse().ok())
+            .or(default)
+            .unwrap_or(0)
     }
 
     /// On how many other nodes the state of each task has a copy.

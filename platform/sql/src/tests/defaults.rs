@@ -115,3 +115,56 @@ fn a_limit_that_cuts_merged_sessions_short_is_counted() {
     }
     assert_eq!(faults(&driver), [RecordErrorKind::TooLarge]);
 }
+
+#[test]
+fn a_new_aggregate_has_a_record_cache() {
+    let count = "TABLE r AS SELECT k, COUNT(*) FROM a GROUP BY k";
+    let finals = "TABLE r AS SELECT k, COUNT(*) FROM a WINDOW TUMBLING (SIZE 1 HOUR) GROUP BY k EMIT FINAL";
+    let set = |bytes| format!("SET 'cache.max.bytes.buffering'='{bytes}';");
+    for (rules, setting, query, expected) in [
+        (CommandRules::default(), String::new(), count, 10_000_000),
+        (CommandRules::default(), set(0), count, 0),
+        (CommandRules::default(), String::new(), finals, 0),
+        (CommandRules::default(), set(5), "STREAM r AS SELECT * FROM a", 0),
+        (command_rules(Some(5)), String::new(), count, 0),
+        (command_rules(Some(5)), set(5), count, 5),
+    ] {
+        let create = format!("{setting} CREATE OR REPLACE {query};");
+        let mut driver = with_query(rules, &create);
+        driver.run(&create).unwrap();
+        let replacement = driver.metastore.queries.values().next().unwrap();
+        assert_eq!(
+            replacement.plan.cache_bytes(&replacement.settings),
+            expected,
+            "{create} {rules:?}"
+        );
+    }
+}
+
+#[test]
+fn protobuf_keeps_null_unless_its_query_is_older() {
+    let option = |name| format!(", VALUE_PROTOBUF_NULLABLE_REPRESENTATION='{name}'");
+    for (rules, option, average) in [
+        (CommandRules::default(), String::new(), "5.0"),
+        (CommandRules::default(), option("optional"), "5.0"),
+        (CommandRules::default(), option("WRAPPER"), "5.0"),
+        (command_rules(Some(5)), String::new(), "2.5"),
+    ] {
+        let create = format!(
+            "CREATE OR REPLACE STREAM p WITH (VALUE_FORMAT='PROTOBUF_NOSR'{option}) AS SELECT * FROM a;"
+        );
+        let mut driver = with_query(rules, &create);
+        driver.run(&create).unwrap();
+        driver
+            .run("CREATE TABLE r WITH (VALUE_FORMAT='JSON') AS SELECT k, AVG(v) AS n FROM p GROUP BY k;")
+            .unwrap();
+        for v in ["10", "0", "null", "null"] {
+            driver.send("a", Some("1"), Some(&format!(r#"{{"v": {v}}}"#)), 0);
+        }
+        assert_eq!(
+            driver.rows("R").pop().unwrap(),
+            format!(r#"1: {{"N":{average}}} @0"#),
+            "{create}"
+        );
+    }
+}

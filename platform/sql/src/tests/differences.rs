@@ -90,11 +90,6 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("joins - matching session-windowed - SR-enabled", WINDOWED),
     ("joins - matching time-windowed - SR-enabled", WINDOWED),
-    ("protobuf - protobuf primitives with null and nullable", NULLABLE),
-    (
-        "protobuf - protobuf_nosr primitives with null and nullable",
-        NULLABLE,
-    ),
     (
         "suppress - ",
         "the final result of each window is given, also of those that close together with the first",
@@ -108,4 +103,3 @@ const OTHER_WORDS: &str = "refused, in other words";
 const COLUMN: &str = "the first column of a line has the number 1";
 const NULL_ENTRY: &str = "NULL within a map does not make NULL of the whole result";
 const WINDOWED: &str = "windowed sources with schemas in their keys cannot be joined";
-const NULLABLE: &str = "VALUE_PROTOBUF_NULLABLE_REPRESENTATION is not supported";

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::delete;
 use crate::engine::{
-    InputOrigin, InputRecord, MemoryStore, OutputRecord, RecordError, RecordErrorKind, SinkWriter, Task,
-    TaskOutput, Topology,
+    InputOrigin, InputRecord, KeyAction, KeyRequest, MemoryStore, OutputRecord, RecordError, RecordErrorKind,
+    SinkWriter, Task, TaskOutput, Topology,
 };
 use crate::format::{RecordSide, RowCodec};
 use crate::language::{self, Statement};
@@ -75,6 +76,14 @@ impl Driver {
                 self.produce(&topic, record);
                 continue;
             }
+            if let Statement::Delete { table, filter } = &one.statement {
+                // The server does the rest, which needs no state.
+                let (source, key) = delete::target(&self.metastore.catalog, table, filter.as_ref(), NOW_MS)?;
+                if let Some(query) = delete::stateful_writer(&self.metastore, source)? {
+                    self.apply_request(&KeyRequest::new(KeyAction::Delete, &query.sink, &key), table);
+                }
+                continue;
+            }
             let applied = self
                 .metastore
                 .apply(&one.statement, &one.text, &self.settings, self.statements)?;
@@ -100,6 +109,27 @@ impl Driver {
             all.push(applied);
         }
         Ok(all)
+    }
+
+    /// Gives a request to the query of a table.
+    pub(crate) fn apply_request(&mut self, request: &KeyRequest, table: &str) {
+        let request = KeyRequest::decode(&request.encode()).unwrap();
+        let id = self.metastore.catalog.sources[table].query.as_ref().unwrap();
+        let running = self.running.get_mut(id).unwrap();
+        for output in running
+            .task
+            .apply_request(&request, NOW_MS, &mut running.state)
+            .outputs
+        {
+            let TaskOutput::Row(event) = output else {
+                panic!("a request is for the steps that write the result");
+            };
+            let written = running.writer.write(event).unwrap();
+            self.written
+                .entry(running.sink.clone())
+                .or_default()
+                .push(written);
+        }
     }
 
     /// Writes a record, and runs every query that reads it or one of its results.

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod defaults;
+mod deletes;
 mod differences;
 mod driver;
 mod examples;
@@ -13,4 +14,5 @@ mod replacing;
 mod rng;
 mod translation;
 
+pub(crate) use driver::Driver;
 pub(crate) use rng::SeededRng;

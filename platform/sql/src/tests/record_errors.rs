@@ -20,7 +20,7 @@ fn a_dropped_row_has_one_fault_with_its_reason() {
         (grouped, "s", r#"{"user_id":1}"#, &[RecordErrorKind::Late]),
         (grouped, "s", "{", &[RecordErrorKind::UnreadableValue]),
         (joined, "s", r#"{"kind":"a"}"#, &[RecordErrorKind::NullKey]),
-        (joined, "t", r#"{"v":1}"#, &[RecordErrorKind::NullKey]),
+        (joined, "t", r#"{"v":1}"#, &[RecordErrorKind::NullPrimaryKey]),
         (joined, "s", r#"{"user_id":1}"#, &[]),
         (
             "CREATE STREAM r AS SELECT * FROM s;",

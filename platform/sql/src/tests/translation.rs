@@ -174,6 +174,8 @@ fn filled(case: &Case, format: Option<&String>, config: Option<&serde_json::Valu
         return Outcome::Skipped(reason);
     }
     let mut driver = Driver::default();
+    // That is ksqlDB's default.
+    driver.metastore.rules.defaults.writes_null_as_zero = true;
     driver
         .settings
         .set("ksql.functions.collect_list.limit", "2147483647");
@@ -223,7 +225,7 @@ fn filled(case: &Case, format: Option<&String>, config: Option<&serde_json::Valu
         let is_error = |record_error: &RecordError| {
             !matches!(
                 record_error.reason,
-                RecordErrorKind::NullKey | RecordErrorKind::AllNull
+                RecordErrorKind::NullKey | RecordErrorKind::NullPrimaryKey | RecordErrorKind::AllNull
             )
         };
         let failed = driver.faults.iter().any(is_error);
@@ -274,12 +276,16 @@ fn side(
     }
 }
 
-/// A row as it is after the server has converted it: Protobuf has no NULL.
+/// A row as it is after the server has converted it: Protobuf may have no NULL.
 fn on_the_wire(row: Row, format: &Format, columns: &[Column], side: RecordSide) -> Result<Row, String> {
     if format.kind != FormatKind::Protobuf {
         return Ok(row);
     }
-    let codec = RowCodec::new(&Format::new(FormatKind::PlainProtobuf), columns, side);
+    let plain = Format {
+        nulls: format.nulls,
+        ..Format::new(FormatKind::PlainProtobuf)
+    };
+    let codec = RowCodec::new(&plain, columns, side);
     codec.read(&codec.write(&row)?.unwrap_or_default())
 }
 

@@ -21,6 +21,7 @@ impl Parser<'_> {
             "SELECT" => return self.query().map(Statement::Select),
             "CREATE" => return self.create(),
             "INSERT" => return self.insert(),
+            "DELETE" => return self.delete(),
             "DROP" => return self.drop(),
             "ALTER" => return self.alter(),
             "ASSERT" => return self.assert(),
@@ -288,6 +289,13 @@ impl Parser<'_> {
             properties,
             query,
         })
+    }
+
+    fn delete(&mut self) -> ParseResult {
+        self.expect(&["DELETE", "FROM"])?;
+        let table = self.identifier()?;
+        let filter = self.accept(&["WHERE"]).then(|| self.expression()).transpose()?;
+        Ok(Statement::Delete { table, filter })
     }
 
     fn drop(&mut self) -> ParseResult {

@@ -21,6 +21,8 @@ pub(crate) struct ActiveTask {
     pub scheduler: InputScheduler,
     /// Since when its records or windows have waited for an input, while it has had no work.
     pub waiting_since: Option<Instant>,
+    /// Whether the open transaction has the receipt of a request to this task.
+    pub has_receipt: bool,
     /// The last commit of each input partition; `None` if it has no progress, as that of a tool.
     committed: Vec<Option<InputProgress>>,
 }
@@ -47,6 +49,7 @@ impl ActiveTask {
         ActiveTask {
             task: None,
             waiting_since: None,
+            has_receipt: false,
             scheduler: InputScheduler::new(partition_group, start_of),
             committed,
         }
@@ -92,7 +95,8 @@ impl ActiveTask {
         self.waiting_since = is_stalled.then(|| self.waiting_since.unwrap_or_else(Instant::now));
         // New state needs offsets even if they have not moved, because only a transaction with offsets is
         // fenced by the group.
-        let has_new_state = store.is_some_and(|store| store.has_changes());
+        let has_receipt = std::mem::take(&mut self.has_receipt);
+        let has_new_state = has_receipt || store.is_some_and(|store| store.has_changes());
         let partition_group = &self.scheduler.partition_group;
         for (at, topic_partition) in partition_group.topic_partitions().enumerate() {
             let progress = self.scheduler.progress(at);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::engine::RecordErrorKind;
 use crate::server::processing_log::ErrorCounts;
 use crate::server::saved_offsets::AccountsByTask;
 
@@ -52,6 +53,9 @@ pub(crate) struct RecordCounts {
     pub restored: u64,
     #[serde(flatten)]
     pub faults: ErrorCounts,
+    /// Whether the query has a GROUP BY, and no row has had a key for it.
+    #[serde(skip)]
+    pub lacks_groups: bool,
     /// When the present interval began, with `read` and `written` at that time.
     #[serde(skip)]
     mark: Option<(Instant, u64, u64)>,
@@ -85,7 +89,7 @@ pub struct QueryProgress {
     pub waits_for: BTreeSet<String>,
     /// An input topic for which a task has waited a minute or more, without processing anything.
     pub stalled_by: Option<String>,
-    /// Why they have dropped rows lately, by the names of [`fault_counts`](crate::fault_counts).
+    /// Why they have dropped rows lately, by the names of [`fault_counts`](crate::fault_counts), or `all_keys_null`.
     pub drop_reasons: Vec<&'static str>,
 }
 
@@ -102,6 +106,8 @@ impl QueryHealth {
             task.waiting_since
                 .is_some_and(|since| since.elapsed() >= STALLED_AFTER)
         };
+        let mut drop_reasons = self.counts.faults.drop_reasons(Instant::now());
+        drop_reasons.extend(self.has_only_null_keys().then_some("all_keys_null"));
         QueryProgress {
             stalled_by: self
                 .tasks
@@ -114,8 +120,17 @@ impl QueryHealth {
                 .iter()
                 .filter_map(|task| task.waits_for.clone())
                 .collect(),
-            drop_reasons: self.counts.faults.drop_reasons(Instant::now()),
+            drop_reasons,
         }
+    }
+
+    /// Whether a GROUP BY has dropped all rows so far. Some rows without a key are normal, but not all.
+    fn has_only_null_keys(&self) -> bool {
+        let null_key = RecordErrorKind::NullKey.left_out_as();
+        let mut accounts = self.accounts.values();
+        self.counts.lacks_groups
+            && accounts.clone().all(|account| account.written == 0)
+            && accounts.any(|account| null_key.is_some_and(|reason| account.find(reason).is_some()))
     }
 
     /// Merges in the health of another worker.
@@ -138,12 +153,20 @@ impl QueryHealth {
         counts.read_per_second += more.read_per_second;
         counts.written_per_second += more.written_per_second;
         counts.restored += more.restored;
+        counts.lacks_groups &= more.lacks_groups;
         counts.faults.add(more.faults);
         self
     }
 }
 
 impl RecordCounts {
+    pub(crate) fn new(has_group_by: bool) -> RecordCounts {
+        RecordCounts {
+            lacks_groups: has_group_by,
+            ..RecordCounts::default()
+        }
+    }
+
     /// Returns when the rates have to be updated next, or `None` if they stay 0 until more records arrive.
     pub(crate) fn measure_due(&self) -> Option<Instant> {
         let (since, read, written) = self.mark?;

@@ -6,7 +6,7 @@
 //! transaction for each `commit_interval`, through a `pipelined_producer`. The changelog topics are authoritative; the
 //! `state_manager` keeps local stores for the worker's active and standby tasks. `placement` notices equal keys that do
 //! not meet, `topic_limits` checks each record before it is written, and `retention` keeps the results of old events and
-//! long windows.
+//! long windows. `open_requests` has the keys that DELETE wants the tasks to forget.
 
 mod accounts;
 mod active_task;
@@ -14,6 +14,7 @@ mod assignment;
 mod commit_interval;
 mod health;
 mod member;
+mod open_requests;
 mod pipelined_producer;
 mod placement;
 mod record_collector;

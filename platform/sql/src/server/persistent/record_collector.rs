@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use klamm_client::consumer::GroupMetadata;
-use klamm_client::producer::{Delivery, ProducerOptions, partition_of_key};
+use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord, partition_of_key};
 use klamm_client::transactions::TransactionOptions;
 use klamm_client::{Admin, Cluster, Error, TopicIds, TransactionalProducer};
 use klamm_monitoring::account::RecordAccount;
@@ -249,6 +249,11 @@ impl<'a> RecordCollector<'a> {
     ) -> Result<(), ServerError> {
         let record = self.layout.offsets_topic.account_record(task, account);
         Ok(self.producer.send_with_commit(record).await?)
+    }
+
+    /// Adds the receipt of a request to the transaction.
+    pub(crate) async fn send_receipt(&mut self, receipt: ProducerRecord) -> Result<(), ServerError> {
+        Ok(self.producer.send_with_commit(receipt).await?)
     }
 
     /// Whether [`RecordCollector::finish_commit`] would have to wait for the commit.

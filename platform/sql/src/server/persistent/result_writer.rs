@@ -2,10 +2,13 @@
 //! and their errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Instant;
 
 use klamm_client::Cluster;
 use klamm_client::consumer::{Consumer, GroupMetadata};
+use klamm_client::producer::ProducerRecord;
+use klamm_protocol::ids::TopicPartition;
 use klamm_support::clock::unix_ms;
 
 use super::accounts::TaskAccounts;
@@ -18,6 +21,7 @@ use crate::engine::{InputRecord, RecordCache, RecordError, RecordErrorKind, Task
 use crate::metastore::PersistentQuery;
 use crate::server::error::ServerError;
 use crate::server::layout::TopicLayout;
+use crate::server::memory::MemoryReservation;
 use crate::server::processing_log::{ErrorOrigin, ProcessingLog};
 use crate::server::saved_offsets::{self, AccountsByTask, GroupOffsets};
 use crate::server::schemas::SchemaCache;
@@ -29,6 +33,11 @@ pub(crate) struct ResultWriter<'a> {
     pub collector: RecordCollector<'a>,
     /// For the rows of all tasks. It is empty whenever no transaction is open.
     pub cache: RecordCache,
+    pub cache_memory: MemoryReservation,
+    /// Whether rows pass the cache, because a join needs each of their versions.
+    pub skips_cache: bool,
+    /// Those of the requests that tasks have carried out since the last commit.
+    pub receipts: Vec<ProducerRecord>,
     /// `None` if the result's topic is only compacted.
     pub retention: Option<ResultRetention>,
     pub counts: RecordCounts,
@@ -107,6 +116,7 @@ impl ResultWriter<'_> {
         if let Some(failure) = result.failure.take() {
             return Err(ServerError::Unavailable(failure));
         }
+        self.counts.lacks_groups &= !result.has_group_key;
         let mut previous = None;
         for record_error in &result.faults {
             // A record may be late for many hopping windows, and counts once.
@@ -115,7 +125,12 @@ impl ResultWriter<'_> {
             }
             self.log_error(record_error, origin).await;
         }
-        self.cache.absorb(&mut result.outputs);
+        if !self.skips_cache {
+            self.cache.absorb(&mut result.outputs);
+            if self.cache_memory.hold(self.cache.bytes()).is_err() {
+                result.outputs.extend(self.cache.flush());
+            }
+        }
         self.send(&result.outputs, origin, order, schemas).await
     }
 
@@ -129,6 +144,11 @@ impl ResultWriter<'_> {
     ) -> Result<OldestResults, ServerError> {
         let cached = self.cache.flush();
         self.send(&cached, None, WriterOrder::default(), schemas).await?;
+        drop(cached);
+        self.cache_memory = MemoryReservation::new();
+        for receipt in std::mem::take(&mut self.receipts) {
+            self.collector.send_receipt(receipt).await?;
+        }
         let oldest = self.collector.take_oldest_results();
         self.extend_retention(oldest).await?;
         self.cover_windows().await?;
@@ -199,8 +219,12 @@ impl ResultWriter<'_> {
     }
 
     /// Reports the partitions in which the consumer has skipped to the first record that still exists.
-    pub(crate) async fn note_deleted_input(&mut self, inputs: &mut Consumer) {
-        for (input, offsets) in inputs.take_skipped() {
+    pub(crate) async fn note_deleted_input(
+        &mut self,
+        inputs: &mut Consumer,
+        skipped: BTreeMap<TopicPartition, Range<i64>>,
+    ) {
+        for (input, offsets) in skipped {
             self.accounts.unsaved.note_deleted(&input, offsets, unix_ms());
         }
         for (input, offset) in inputs.positions() {

@@ -26,6 +26,7 @@ use super::assignment::{LocalTasks, TaskId, TaskReadiness, TaskRole, TaskRoles};
 use super::commit_interval::{COMMIT_INTERVAL_MIN, CommitInterval};
 use super::health::{ProgressReport, QueryHealth, RecordCounts, TaskHealth};
 use super::member::{self, AssignmentInfo, GroupMember};
+use super::open_requests::OpenRequests;
 use super::placement::PlacementCheck;
 use super::record_collector::RecordCollector;
 use super::result_writer::ResultWriter;
@@ -46,6 +47,7 @@ use crate::server::schemas::{SchemaCache, TopicFormats, process_metered};
 use crate::server::services::QueryServices;
 use crate::server::store::PersistentStore;
 use crate::server::system::random_u64;
+use crate::server::table_copies::Backfill;
 use crate::server::thread_pool::RunPermit;
 use crate::server::watermark::{GapFinder, InputScheduler, NextInput, Stage, UpstreamObserver};
 
@@ -84,7 +86,9 @@ pub(crate) struct Worker<'a> {
     roles: TaskRoles,
     active: BTreeMap<TaskId, ActiveTask>,
     inputs: Consumer,
+    backfill: Backfill,
     gaps: GapFinder,
+    requests: OpenRequests,
     state_manager: StateManager,
     results: ResultWriter<'a>,
     commit_interval: CommitInterval,
@@ -154,13 +158,18 @@ impl<'a> Worker<'a> {
                 query,
                 collector,
                 cache: record_cache(query.plan.cache_bytes(&query.settings)),
+                cache_memory: MemoryReservation::new(),
+                skips_cache: false,
+                receipts: Vec::new(),
                 retention,
-                counts: RecordCounts::default(),
+                counts: RecordCounts::new(topology.groups_rows()),
                 accounts: TaskAccounts::default(),
                 log: services.log.clone(),
             },
             upstream,
+            backfill: Backfill::new(services, &topology),
             gaps: GapFinder::new(&topology, BTreeMap::new()),
+            requests: OpenRequests::new(services.metastore.subscribe(), &query.id, topology.sink_part()),
             placement: PlacementCheck::new(&topology),
             state_manager: StateManager::new(&cluster, &layout, &services.state, &query.id, number)?,
             group: Membership::new(&cluster, options, group_member(query, &layout, LocalTasks::new())),
@@ -210,6 +219,13 @@ impl<'a> Worker<'a> {
                 }
                 drop(joining.take());
             }
+            if self.requests.has_unread() {
+                self.finish_commit().await?;
+                tokio::select! {
+                    read = self.requests.read(&self.cluster) => read?,
+                    () = stopped(stop) => break,
+                }
+            }
             let permit = tokio::select! {
                 biased;
                 permit = RunPermit::take() => permit,
@@ -244,6 +260,7 @@ impl<'a> Worker<'a> {
     /// before all are processed.
     async fn catch_up(&mut self, began: Instant, stop: &watch::Receiver<bool>) -> Result<bool, ServerError> {
         self.upstream.update_plans().await?;
+        self.results.skips_cache = self.upstream.plan(0).feeds_join;
         for (id, active) in &mut self.active {
             active.scheduler.set_plan(self.upstream.plan(id.part));
             active.scheduler.set_clock(unix_ms());
@@ -270,6 +287,9 @@ impl<'a> Worker<'a> {
                 has_more = (has_fetched && !self.inputs.is_at_end()) || restored > 0;
             }
             for id in self.active.keys().copied().collect::<Vec<_>>() {
+                if self.requests.has_any_of(id) {
+                    self.apply_requests(id).await?;
+                }
                 if !self.active[&id].has_work() {
                     continue;
                 }
@@ -288,6 +308,25 @@ impl<'a> Worker<'a> {
                 return Ok(!has_more);
             }
         }
+    }
+
+    /// Carries out a task's requests, unless it is being restored or has output to finish.
+    async fn apply_requests(&mut self, id: TaskId) -> Result<(), ServerError> {
+        let mut none = MemoryStore::default();
+        while let Some(active) = self.active.get_mut(&id)
+            && let Some(task) = active.task.as_mut().filter(|task| !task.is_unfinished())
+            && let Some(open) = self.requests.take(id)
+        {
+            let state = state_of(self.state_manager.stores.get_mut(&id), &mut none);
+            let mut result = task.apply_request(&open.request, unix_ms(), state);
+            active.has_receipt = true;
+            self.results.receipts.push(open.receipt);
+            let order = active.scheduler.writer_order();
+            self.results
+                .write(&mut result, None, order, &mut self.schemas)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Whether a task keeps up with the query's sources. One that reads a repartition topic does not while a task of another
@@ -339,14 +378,18 @@ impl<'a> Worker<'a> {
             .running()
             .filter_map(|scheduler| self.upstream.due(scheduler))
             .fold(until, Instant::min);
-        let must_rebalance = self.must_rebalance();
         for active in self.active.values_mut() {
-            active.scheduler.partition_group.hold(&mut self.inputs);
+            self.backfill
+                .hold(&mut active.scheduler.partition_group, &mut self.inputs);
         }
+        let has_request = |id: &TaskId| self.is_running(*id) && self.requests.has_any_of(*id);
+        let has_work =
+            self.must_rebalance() || self.backfill.has_work() || self.active.keys().any(has_request);
         tokio::select! {
             biased;
             Some(Ok(failure)) = self.checking.join_next() => return Err(failure),
-            () = std::future::ready(()), if must_rebalance => {}
+            () = std::future::ready(()), if has_work => {}
+            () = self.requests.announced() => {}
             () = self.inputs.readable() => {}
             () = self.state_manager.wait_for_changelog() => {}
             () = self.group.changed() => {}
@@ -435,7 +478,8 @@ impl<'a> Worker<'a> {
             }
             self.active.insert(*id, active);
         }
-        self.inputs = partition_group::consumer(&self.cluster, starts);
+        self.inputs = self.backfill.consumer(&self.cluster, starts);
+        self.requests.forget();
         self.gaps = GapFinder::new(&self.topology, self.inputs.positions());
         self.health.send_modify(|health| health.failure = None);
         Ok(())
@@ -470,13 +514,15 @@ impl<'a> Worker<'a> {
     /// for the next call, unless memory is short.
     async fn fetch(&mut self, spare: &mut Vec<ConsumedRecord>) -> Result<bool, ServerError> {
         for active in self.active.values_mut() {
-            active.scheduler.partition_group.hold(&mut self.inputs);
+            self.backfill
+                .hold(&mut active.scheduler.partition_group, &mut self.inputs);
         }
         let mut records = self
             .inputs
             .round_into(FETCH_TIMEOUT, std::mem::take(spare))
             .await?;
-        self.results.note_deleted_input(&mut self.inputs).await;
+        let skipped = self.backfill.fill(&mut self.inputs, &mut records).await?;
+        self.results.note_deleted_input(&mut self.inputs, skipped).await;
         let has_records = !records.is_empty();
         for (topic_partition, gone) in self.gaps.check(&records, &mut self.inputs, &self.cluster).await {
             for active in self.active.values_mut() {

@@ -176,6 +176,7 @@ impl Dataflow {
             keyed_source: stream.filter(keeps_keys).map(|stream| stream.topic.clone()),
             idle_ms: stage.idle_ms,
             reads_delayed_rows,
+            feeds_join: self.feeds_join,
             has_ordered_reader: self.has_ordered_reader,
             subscribing: stage
                 .resolves

@@ -9,16 +9,13 @@ use std::collections::BTreeMap;
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Consumer};
 use klamm_client::{Admin, Cluster, Error};
+use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
-use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_protocol::record::{BatchHeader, Batches};
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::record::BatchHeader;
 use klamm_support::clock::unix_ms;
 
 use crate::engine::{GoneVersions, Topology};
-
-/// As much as a query's consumer fetches of one partition.
-const FETCH_BYTES: i32 = 512 << 10;
+use crate::server::topic_reads::batch_headers;
 
 /// The record with the greatest timestamp (KIP-734).
 const MAX_TIMESTAMP: TimeSpec = TimeSpec::Since(-3);
@@ -121,40 +118,11 @@ impl TableReader {
 /// Whether the log has lost records at this offset, or in the batches after it.
 async fn lacks_records(
     cluster: &Cluster,
-    (topic, partition): &TopicPartition,
+    topic_partition: &TopicPartition,
     offset: i64,
 ) -> Result<bool, Error> {
-    let request = FetchRequest {
-        max_bytes: FETCH_BYTES,
-        topics: vec![FetchTopic {
-            topic: topic.clone(),
-            partitions: vec![FetchPartition {
-                partition: *partition,
-                fetch_offset: offset,
-                partition_max_bytes: FETCH_BYTES,
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
-    let response = cluster
-        .call(cluster.leader(topic, *partition).await?, &request)
-        .await?;
-    let Some(data) = response
-        .responses
-        .into_iter()
-        .flat_map(|topic| topic.partitions)
-        .next()
-    else {
-        return Ok(false);
-    };
-    if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-        return Ok(true);
-    }
-    Error::check(|| format!("fetching {topic}"), data.error_code, None)?;
-    let batches = Batches::new(data.records.unwrap_or_default().parts().concat().into());
-    Ok(has_gap(offset, batches.flatten().map(|batch| *batch.header())))
+    let headers = batch_headers(cluster, topic_partition, offset).await?;
+    Ok(headers.is_none_or(|headers| has_gap(offset, headers.into_iter())))
 }
 
 /// Whether these batches lack a record at this offset or a later one.

@@ -22,6 +22,8 @@ pub(crate) struct OrderPlan {
     pub idle_ms: i64,
     /// Whether a stage upstream [delays rows](PartTraits::delays_rows).
     pub reads_delayed_rows: bool,
+    /// Whether a join reads the query's result as a table, and so needs each version of its rows.
+    pub feeds_join: bool,
     /// Whether a query downstream depends on the order of each key's rows in the result.
     pub has_ordered_reader: bool,
     /// The plan for the left table of a join by a foreign key, which shares the tasks of this stage.
