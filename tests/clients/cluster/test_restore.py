@@ -241,7 +241,9 @@ def test_a_node_that_starts_late_restores_the_partitions_that_only_it_has(sites,
     old = start_all(site, [{**own, "log.dirs": site.folder / f"old-{node}"} for node, own in enumerate(old)])
     site.original = old[0]
     topics = [NewTopic("t", 1, replica_assignment=[[1]]), NewTopic("spread", 1, 3)]
-    for created in (admin := Admin(old)).create_topics(topics).values():
+    admin = Admin(old)
+    eventually(lambda: len(admin.list_topics().brokers) == 3, "three brokers that are not fenced")
+    for created in admin.create_topics(topics).values():
         created.result(60)
     site.write("t", range(3))
     site.sync()
