@@ -103,12 +103,6 @@ impl DataSource {
         if self.window.is_some() { 5 } else { 3 }
     }
 
-    /// Returns the ROWTIME of an input row.
-    pub(crate) fn row_time(&self, row: &[Value]) -> Option<i64> {
-        row.get(self.key.len() + self.value.len() + self.headers.len())?
-            .as_i64()
-    }
-
     /// Returns the partition and offset of an input row. In such a row, ROWTIME, ROWPARTITION and ROWOFFSET follow the
     /// declared columns.
     pub(crate) fn partition_and_offset(&self, row: &[Value]) -> (i32, i64) {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{Catalog, DataSource, PROCESSING_LOG_TOPIC};
+use crate::catalog::{Catalog, DataSource, PROCESSING_LOG_TOPIC, WindowKind};
+use crate::engine::CacheMerging;
 use crate::expression::resolve_type;
 use crate::guards;
 use crate::language::{CreateAsSelect, CreateSource, Query, QueryControl, SourceKind, Statement, quoted};
@@ -38,6 +39,18 @@ pub(crate) struct PersistentQuery {
 }
 
 impl PersistentQuery {
+    pub(crate) fn cache_merging(&self) -> CacheMerging {
+        match self.plan.window {
+            _ if self.settings.chosen_cache_bytes().is_some() => CacheMerging::All,
+            // Each row of a session begins a window.
+            Some(WindowKind::Session) => CacheMerging::All,
+            Some(_) => CacheMerging::AfterFirst,
+            // The cache does not know the times of a TIMESTAMP column.
+            None if self.sink.timestamp.is_some() => CacheMerging::Large,
+            None => CacheMerging::LargeOrInstant,
+        }
+    }
+
     /// Whether one of its streams and tables meets a condition.
     fn reads(&self, catalog: &Catalog, condition: impl Fn(&DataSource) -> bool) -> bool {
         self.plan

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::metastore::CommandRules;
-use crate::settings::DAY_MS;
+use crate::settings::DefaultGrace;
 
 /// The `klammVersion` of new commands.
 pub(crate) const COMMAND_VERSION: u64 = 6;
@@ -24,9 +24,10 @@ pub(crate) fn command_rules(version: Option<u64>) -> CommandRules {
     if version < Some(6) {
         rules.defaults.lacks_cache = true;
         rules.defaults.writes_null_as_zero = true;
+        rules.defaults.grace = DefaultGrace::RestOfDayOrNone;
     }
     if version < Some(5) {
-        rules.defaults.grace_ms = Some(DAY_MS);
+        rules.defaults.grace = DefaultGrace::DayOrNone;
         rules.defaults.collect_max = Some(1000);
     }
     if version < Some(3) {

@@ -64,8 +64,6 @@ class Setup:
         threads = rng.choice([1, 2])
         timed_by_column = rng.sample(STREAMS + TABLES, 2)
         leads_ms = {topic: rng.choice([45 * MINUTE, 5 * HOUR, FAR_FUTURE_MS]) for topic in ("a", rng.choice(["b", *TABLES]))}
-        # A stream's row of the same day makes the later rows of its partition late.
-        leads_ms |= {topic: FAR_FUTURE_MS for topic in leads_ms if topic in STREAMS}
         if Trouble.FUTURE not in troubles:
             leads_ms = {}
         # A topic refuses a timestamp that is over an hour ahead.

@@ -134,7 +134,7 @@ def test_an_open_transaction_holds_back_no_other_rows(broker, sql, producer):
     sql.await_rows("SELECT k FROM named_bids", Counter([("ann",), ("bob",)]))
 
 
-def test_one_fast_clock_makes_only_the_rows_of_its_partition_late(sql, producer):
+def test_one_fast_clock_makes_no_row_late(sql, producer):
     declare(sql, "STREAM", "meters", 2)
     now = int(time.time() * 1000)
     for minute in range(3):
@@ -143,16 +143,66 @@ def test_one_fast_clock_makes_only_the_rows_of_its_partition_late(sql, producer)
         if minute == 0:
             producer.send("meters", None, {"g": "wrong"}, now + 45 * MINUTE, partition=0)
     producer.flush()
-    select = "SELECT g, COUNT(*) AS n FROM meters WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) {} GROUP BY g EMIT FINAL"
-    for name, condition, second_count, late in [("metered", "", 1, 2), ("sane", f"WHERE ROWTIME < {now}", 2, 0)]:
-        query = sql.create(f"CREATE TABLE {name} AS {select.format(condition)};")
-        sql.await_rows(f"SELECT WINDOWSTART, n FROM {name}", Counter([(START, 2), (START + MINUTE, second_count)]))
-        eventually(lambda query=query, late=late: sql.explain(query)["records"]["faults"] == late, "the late rows are counted")
+    query = sql.create("""CREATE TABLE metered AS SELECT g, COUNT(*) AS n FROM meters
+                          WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) GROUP BY g EMIT FINAL;""")
+    sql.await_rows("SELECT WINDOWSTART, n FROM metered", Counter([(START, 2), (START + MINUTE, 2)]))
+    eventually(lambda: list(sql.explain(query)["records"]["faultsByReason"]) == ["future_timestamp"], "only the wrong row is reported")
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_a_row_ahead_of_the_clock_closes_windows_when_the_clock_reaches_it(sql, producer, partitions):
+    name = f"pulses{partitions}"
+    declare(sql, "STREAM", name, partitions)
+    query = sql.create(f"""CREATE TABLE {name}_closed AS SELECT g, COUNT(*) AS n FROM {name}
+                           WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 0 SECONDS) GROUP BY g EMIT FINAL;""")
+    eventually(lambda: sql.explain(query)["tasks"], "the query runs", PATIENCE)
+    now = int(time.time()) * 1000
+    for partition in range(partitions):
+        for lead_ms in (3000, 4000):
+            producer.send(name, None, {"g": "fast"}, now + lead_ms, partition)
+    producer.flush()
+    sql.await_rows(f"SELECT WINDOWSTART, n FROM {name}_closed", Counter([(now + 3000, partitions)]))
+
+
+def test_explain_names_the_source_partition_that_windows_wait_for(sql, producer):
+    declare(sql, "STREAM", "gates", 2)
+    query = sql.create("""SET 'klamm.late.upload.allowance.ms'='3600000';
+                          CREATE TABLE passed AS SELECT g, COUNT(*) FROM gates WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY g EMIT FINAL;""")
+    for partition, minute in [(0, 0), (0, 5), (1, 0)]:
+        producer.send("gates", None, {"g": "north"}, START + minute * MINUTE, partition)
+    producer.flush()
+    awaited = lambda: {(task["waitsFor"], task["waitsForPartition"]) for task in sql.explain(query)["tasks"] if task["waitsFor"]}
+    eventually(lambda: awaited() == {("gates", 1)}, "EXPLAIN names the partition", PATIENCE)
+
+
+def test_a_join_that_is_created_after_its_table_finds_the_totals_of_each_time_or_is_refused(sql, producer):
+    declare(sql, "STREAM", "deposits", 3)
+    declare(sql, "STREAM", "checks", 3)
+    for number in range(300):
+        producer.send("deposits", None, {"g": "ann", "v": number}, START + 10 * number, number % 3)
+        if number % 10 == 0:
+            producer.send("checks", "ann", {"v": number + 1}, START + 10 * number + 5)
+    producer.flush()
+    lists = "SELECT g, COUNT(*) AS n, COLLECT_LIST(v) AS amounts FROM deposits GROUP BY g"
+    sql.run(f"CREATE TABLE totals AS SELECT g, COUNT(*) AS n FROM deposits GROUP BY g; CREATE TABLE lists AS {lists};")
+    sql.run(f"SET 'cache.max.bytes.buffering'='0'; CREATE TABLE all_lists AS {lists};")
+    select = "SELECT c.k, v, n FROM checks c LEFT JOIN {} t ON c.k = t.g"
+    expected = Counter(("ann", n, n) for n in range(1, 300, 10))
+    for table in ("totals", "all_lists"):
+        sql.await_rows(f"SELECT n FROM {table}", Counter([(300,)]))
+        assert sql.rows(f"{select.format(table)} EMIT CHANGES LIMIT 30") == expected
+        sql.run(f"CREATE STREAM {table}_checked AS {select.format(table)};")
+        sql.await_rows(f"SELECT * FROM {table}_checked", expected)
+    # The cache has left out versions of the large row.
+    sql.await_rows("SELECT n FROM lists", Counter([(300,)]))
+    create = f"CREATE STREAM lists_checked AS {select.format('lists')};"
+    responses = {start: requests.post(f"{sql.url}/ksql", json={"ksql": create, "streamsProperties": {"auto.offset.reset": start}}) for start in ("earliest", "latest")}
+    assert "lacks earlier versions" in responses["earliest"].text and responses["latest"].ok
 
 
 def test_the_windows_of_an_offline_shop_stay_open_under_a_group_by_on_the_key(sql, producer):
     declare(sql, "STREAM", "tills", 2)
-    select = "SELECT {0}, WINDOWSTART AS s, COUNT(*) AS n FROM tills WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY {0} EMIT FINAL"
+    select = "SELECT {0}, WINDOWSTART AS s, COUNT(*) AS n FROM tills WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) GROUP BY {0} EMIT FINAL"
     sql.create(f"{SHORT_IDLE} CREATE TABLE by_shop AS {select.format('k')};")
     by_town = sql.create(f"{SHORT_IDLE} CREATE TABLE by_town AS {select.format('g')};")
 
@@ -173,16 +223,24 @@ def test_the_windows_of_an_offline_shop_stay_open_under_a_group_by_on_the_key(sq
     eventually(lambda: sql.explain(by_town)["records"]["faults"] == 2, "the other query counts its late rows")
 
 
-def test_a_filter_reports_keys_whose_order_it_loses_to_a_reader_that_needs_it(broker, sql, producer):
-    declare(sql, "STREAM", "quotes", 2)
-    query = sql.create("CREATE STREAM positive AS SELECT * FROM quotes WHERE v > 0;")
-    for partition in range(2):
-        producer.send("quotes", "gold", {"v": 1 + partition}, START + partition, partition)
+@pytest.mark.parametrize(("name", "clauses"), [("filtered", "AS SELECT * FROM {} WHERE v >= 0"), ("merged", "WITH (PARTITIONS=1) AS SELECT * FROM {}"),
+                                               ("rekeyed", "AS SELECT g, v FROM {} PARTITION BY g")])
+def test_the_latest_row_of_a_key_stays_the_latest_behind_another_query(sql, producer, name, clauses):
+    source, key = f"quotes_{name}", "g" if name == "rekeyed" else "k"
+    declare(sql, "STREAM", source, 3)
+    # Whichever task comes first or last, some key gets its older row behind its newer one.
+    keys = [f"k{number}" for number in range(3)]
+    for step in range(3):
+        for number, k in enumerate(keys):
+            producer.send(source, k, {"g": k, "v": step}, START + step, (number + step) % 3)
     producer.flush()
-    eventually(lambda: sql.explain(query)["records"]["written"] == 2, "the rows are copied")
-    assert not sql.explain(query)["records"]["faults"]
-    sql.create("CREATE TABLE last_quote AS SELECT k, LATEST_BY_OFFSET(v) AS v FROM positive GROUP BY k;")
-    await_warning(broker, query, "misplaced_key")
+    sql.run(f"""CREATE STREAM {source}_copy {clauses.format(source)};
+                CREATE TABLE {source}_table (k VARCHAR PRIMARY KEY, v BIGINT) WITH (KAFKA_TOPIC='{source.upper()}_COPY', VALUE_FORMAT='JSON');
+                CREATE TABLE {source}_again AS SELECT * FROM {source}_table;
+                CREATE TABLE {source}_last AS SELECT {key}, LATEST_BY_OFFSET(v) AS v, COUNT(*) AS n FROM {source}_copy GROUP BY {key};""")
+    sql.await_rows(f"SELECT * FROM {source}_last", Counter((k, 2, 3) for k in keys))
+    for table in ("table", "again"):
+        sql.await_rows(f"SELECT * FROM {source}_{table}", Counter((k, 2) for k in keys))
 
 
 def test_a_table_function_in_a_case_is_refused(sql):
@@ -329,7 +387,7 @@ def test_a_push_query_closes_the_windows_of_a_rekeyed_backlog_in_order(sql, prod
         producer.send("clicks", f"k{number}", {"g": "home"}, START + number * 6000)
     producer.flush()
     sql.run("CREATE STREAM by_page AS SELECT g, k FROM clicks PARTITION BY g;")
-    counts = sql.rows("SELECT WINDOWSTART, COUNT(*) FROM by_page WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY g EMIT FINAL LIMIT 10")
+    counts = sql.rows("SELECT WINDOWSTART, COUNT(*) FROM by_page WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) GROUP BY g EMIT FINAL LIMIT 10")
     assert counts == Counter((START + minute * MINUTE, 10) for minute in range(10))
 
 
@@ -413,7 +471,7 @@ def test_behind_a_filter_a_partition_does_not_close_the_windows_of_another(broke
     producer = JsonProducer(broker, "murmur2_random")
     declare(sql, "STREAM", "ticks", 2)
     sql.run("""CREATE STREAM valid AS SELECT * FROM ticks WHERE v > 0;
-               CREATE TABLE by_minute AS SELECT k, COUNT(*) AS n FROM valid WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY k EMIT FINAL;""")
+               CREATE TABLE by_minute AS SELECT k, COUNT(*) AS n FROM valid WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) GROUP BY k EMIT FINAL;""")
 
     def write(*records):
         for key, second in records:

@@ -295,6 +295,7 @@ fn show_query(query: &Value) -> io::Result<()> {
                 "diskBytes",
                 "watermark",
                 "waitsFor",
+                "waitsForPartition",
             ],
         )?;
         println!(

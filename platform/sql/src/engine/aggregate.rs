@@ -7,8 +7,9 @@
 
 use smallvec::SmallVec;
 
+use super::copied_rows::order_id;
 use super::event::{RowEvent, WindowBounds};
-use super::event_time::closed_ms;
+use super::event_time::{closed_ms, latest_time};
 use super::record_error::{RecordError, RecordErrorKind};
 use super::state::{encode_timed_row, key_bytes, prefix_end, slot_key, time_at, time_bytes};
 use super::stateless::project_row;
@@ -163,7 +164,11 @@ pub(super) fn process(
     let progress = &mut ctx.progress[slot];
     let order = RowOrder {
         sequence: progress.next(),
-        partition: ctx.origin.partition,
+        partition: ctx
+            .origin
+            .partition
+            .map(|partition| order_id(partition, ctx.origin.copied_from)),
+        sorted: ctx.origin.sorted,
         time_ms: event.timestamp,
         clock_ms: progress.now_ms,
     };
@@ -223,7 +228,7 @@ fn process_table_change(
             return;
         }
     }
-    states.timestamp = states.timestamp.max(event.timestamp);
+    states.timestamp = latest_time(states.timestamp, event.timestamp, ctx.progress[slot].now_ms);
     ctx.state.put(stored, Some(states.encode()));
     emitted.push(RowEvent {
         row: Some(states.row(aggregation, &key, None)),
@@ -251,7 +256,10 @@ impl GroupUpdate<'_> {
 
     /// Returns `false` after an error.
     fn add_to(&self, states: &mut GroupState, ctx: &mut StepContext<'_>) -> bool {
-        if self.event.timestamp >= states.timestamp {
+        let now_ms = self.order.clock_ms;
+        if self.aggregation.window.is_none() {
+            states.timestamp = latest_time(states.timestamp, self.event.timestamp, now_ms);
+        } else if self.event.timestamp >= states.timestamp {
             states.timestamp = self.event.timestamp;
             states.partition = ctx.watermark.closing_partition(ctx.origin);
         }

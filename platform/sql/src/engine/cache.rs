@@ -1,4 +1,6 @@
 //! [`RecordCache`]: the record cache of Kafka Streams. If a table's row changes several times between two flushes, the cache forwards only the last change for that key and window.
+//!
+//! A table's topic is also the history in which joins find earlier versions, so a persistent query [keeps some](CacheMerging).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,6 +14,22 @@ const BYTES_MAX: usize = 16 << 20;
 /// The memory for a row besides its key and values, in bytes.
 const ENTRY_BYTES: usize = 384;
 
+/// The versions of a row of up to this size cost about as much as the records that cause them.
+const SMALL_ROW_BYTES: usize = 1024;
+
+/// Which versions of a row the cache may replace with a later one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CacheMerging {
+    #[default]
+    All,
+    /// All but the first, by which readers remove duplicates.
+    AfterFirst,
+    /// Of those, only large ones, and those that no lookup could find because they last less than a millisecond.
+    LargeOrInstant,
+    /// Of those, only large ones.
+    Large,
+}
+
 /// The default cache has size 0 and forwards every row at once.
 #[derive(Debug, Default)]
 pub(crate) struct RecordCache {
@@ -19,7 +37,13 @@ pub(crate) struct RecordCache {
     bytes: usize,
     /// By encoded key and window.
     rows: HashMap<Vec<u8>, CachedRow>,
+    /// The replaced versions that have to be written all the same.
+    earlier: Vec<CachedRow>,
     changes: u64,
+    merging: CacheMerging,
+    /// The time of the last change, and the number of the first change since which all have had that time.
+    instant: (i64, u64),
+    merged_until_ms: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -32,12 +56,34 @@ struct CachedRow {
     event: RowEvent,
 }
 
+impl CacheMerging {
+    fn may_replace(self, row: &CachedRow, is_instant: bool) -> bool {
+        let is_first = row.event.before == Some(None);
+        let is_large = row.bytes > ENTRY_BYTES + SMALL_ROW_BYTES;
+        match self {
+            CacheMerging::All => true,
+            CacheMerging::AfterFirst => !is_first,
+            CacheMerging::LargeOrInstant => !is_first && (is_large || is_instant),
+            CacheMerging::Large => !is_first && is_large,
+        }
+    }
+}
+
 impl RecordCache {
     pub(crate) fn new(bytes_max: usize) -> RecordCache {
         RecordCache {
             bytes_max: bytes_max.min(BYTES_MAX),
             ..RecordCache::default()
         }
+    }
+
+    pub(crate) fn with_merging(self, merging: CacheMerging) -> RecordCache {
+        RecordCache { merging, ..self }
+    }
+
+    /// The time up to which it has left out versions that a lookup could have found, if it has since the last call.
+    pub(crate) fn take_merged_until_ms(&mut self) -> Option<i64> {
+        self.merged_until_ms.take()
     }
 
     /// The approximate memory of its rows.
@@ -74,6 +120,10 @@ impl RecordCache {
             + (usize::MAX - budget)
             + headers.map(|value| value.len()).sum::<usize>();
         self.changes += 1;
+        let time_ms = event.timestamp;
+        if self.instant.0 != time_ms {
+            self.instant = (time_ms, self.changes);
+        }
         let mut row = CachedRow {
             change: self.changes,
             bytes,
@@ -81,23 +131,32 @@ impl RecordCache {
             event,
         };
         self.bytes += bytes;
-        match self.rows.entry(key) {
-            Entry::Vacant(entry) => drop(entry.insert(row)),
-            Entry::Occupied(mut entry) => {
-                row.is_new_window = entry.get().is_new_window;
-                self.bytes -= entry.insert(row).bytes;
-                // Each row of a session replaces its window, and those in between need no tombstones.
-                if entry.get().is_new_window && entry.get().event.row.is_none() {
-                    self.bytes -= entry.remove().bytes;
-                }
+        let mut entry = match self.rows.entry(key) {
+            Entry::Vacant(entry) => {
+                entry.insert(row);
+                return;
             }
+            Entry::Occupied(entry) => entry,
+        };
+        let is_instant = entry.get().change >= self.instant.1;
+        if !self.merging.may_replace(entry.get(), is_instant) {
+            self.earlier.push(entry.insert(row));
+            return;
+        }
+        self.merged_until_ms = self.merged_until_ms.max((!is_instant).then_some(time_ms));
+        row.is_new_window = entry.get().is_new_window;
+        self.bytes -= entry.insert(row).bytes;
+        // Each row of a session replaces its window, and those in between need no tombstones.
+        if entry.get().is_new_window && entry.get().event.row.is_none() {
+            self.bytes -= entry.remove().bytes;
         }
     }
 
     /// Takes all rows, in the order of their last changes.
     pub(crate) fn flush(&mut self) -> Vec<TaskOutput> {
         self.bytes = 0;
-        let mut rows: Vec<_> = std::mem::take(&mut self.rows).into_values().collect();
+        let mut rows = std::mem::take(&mut self.earlier);
+        rows.extend(std::mem::take(&mut self.rows).into_values());
         rows.sort_by_cached_key(|row| row.change);
         rows.into_iter().map(|row| TaskOutput::Row(row.event)).collect()
     }
@@ -157,6 +216,40 @@ mod tests {
             passed(0, &changes),
             [changes.map(|(_, value)| value).to_vec(), vec![]]
         );
+    }
+
+    #[test]
+    fn a_persistent_query_keeps_the_first_version_and_those_that_a_lookup_can_find() {
+        for (merging, row_bytes, expected, merged_until_ms) in [
+            (CacheMerging::All, 1, vec![5], Some(20)),
+            (CacheMerging::AfterFirst, 1, vec![1, 5], Some(20)),
+            (CacheMerging::LargeOrInstant, 1, vec![1, 3, 5], None),
+            (
+                CacheMerging::LargeOrInstant,
+                SMALL_ROW_BYTES,
+                vec![1, 5],
+                Some(20),
+            ),
+            (CacheMerging::Large, 1, vec![1, 2, 3, 4, 5], None),
+        ] {
+            let mut cache = RecordCache::new(100_000).with_merging(merging);
+            for (count, timestamp) in (1..).zip([10, 10, 10, 20, 20]) {
+                cache.absorb(&mut vec![TaskOutput::Row(RowEvent {
+                    key: Some(vec![Value::Integer(7)]),
+                    window: None,
+                    row: Some(vec![Value::BigInt(count), Value::text("x".repeat(row_bytes))]),
+                    before: Some((count > 1).then(Vec::new)),
+                    timestamp,
+                    headers: Default::default(),
+                })]);
+            }
+            let counts = cache.flush().into_iter().filter_map(|output| match output {
+                TaskOutput::Row(event) => event.row?[0].as_i64(),
+                TaskOutput::Repartition { .. } => None,
+            });
+            assert_eq!(Vec::from_iter(counts), expected, "{merging:?}");
+            assert_eq!(cache.take_merged_until_ms(), merged_until_ms, "{merging:?}");
+        }
     }
 
     #[test]

@@ -13,14 +13,22 @@
 use std::sync::Arc;
 
 use super::state::{StateStore, time_at, time_bytes};
-
-/// More than a wrong clock or time zone explains.
-const FUTURE_MS: i64 = 24 * 3_600_000;
+use crate::function::by_offset::SortedRow;
 
 pub(super) const CLOSED_KEY_PREFIX: [u8; 2] = [0, 6];
 
-pub(crate) fn is_far_future(time_ms: i64, now_ms: i64) -> bool {
-    time_ms > now_ms.saturating_add(FUTURE_MS)
+/// Whether a row is from the future. Such a row moves no time, or the rows of the present would be late behind it.
+pub(crate) fn is_ahead_of_clock(time_ms: i64, now_ms: i64) -> bool {
+    time_ms > now_ms
+}
+
+/// The time of a table's row, which a stored row and a change make together. A stored time in the future gives way to the
+/// present, or joins would find none of the row's later versions.
+pub(super) fn latest_time(stored_ms: i64, change_ms: i64, now_ms: i64) -> i64 {
+    if is_ahead_of_clock(stored_ms, now_ms) && !is_ahead_of_clock(change_ms, now_ms) {
+        return change_ms;
+    }
+    stored_ms.max(change_ms)
 }
 
 /// The source partition that a stream's row comes from.
@@ -32,6 +40,10 @@ pub(crate) struct RowOrigin {
     pub time_ms: i64,
     /// Whether that time cannot make the row late.
     pub is_exempt: bool,
+    /// See [`copied_from`](super::copied_from).
+    pub copied_from: Option<i32>,
+    /// `None` unless the task sorts its input.
+    pub sorted: Option<SortedRow>,
 }
 
 /// The origin of the rows of a single partition.
@@ -41,6 +53,8 @@ impl Default for RowOrigin {
             partition: Some(0),
             time_ms: i64::MIN,
             is_exempt: true,
+            copied_from: None,
+            sorted: None,
         }
     }
 }
@@ -49,6 +63,9 @@ impl Default for RowOrigin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Watermark {
     pub time_ms: i64,
+    /// The time up to which a join of streams may remove rows. An idle partition holds it back, since that partition's
+    /// producer may still upload their matches.
+    pub expiry_ms: i64,
     /// Under a GROUP BY on the key, the time of each source partition. It is empty until they are known.
     pub partitions_ms: Option<Arc<[i64]>>,
     /// Whether an outer join or EMIT FINAL in another task emits rows with old times.
@@ -60,6 +77,7 @@ impl Default for Watermark {
     fn default() -> Watermark {
         Watermark {
             time_ms: i64::MAX,
+            expiry_ms: i64::MAX,
             partitions_ms: None,
             expects_delayed_rows: false,
         }

@@ -22,6 +22,14 @@ pub(crate) struct GoneVersions {
 }
 
 impl GoneVersions {
+    /// For a table whose query has left out versions before this time. Any row that a lookup finds may be outdated.
+    pub(crate) fn merged_until(until_ms: i64) -> GoneVersions {
+        GoneVersions {
+            until_ms,
+            resumed_ms: Some(until_ms),
+        }
+    }
+
     pub(crate) fn merge(self, other: Option<GoneVersions>) -> GoneVersions {
         other.map_or(self, |other| GoneVersions {
             until_ms: self.until_ms.max(other.until_ms),
@@ -81,7 +89,7 @@ impl VersionCheck {
 
 fn missing_version() -> RecordError {
     RecordErrorKind::MissingVersion.with(
-        "A row may have missed the table's row of its time: compaction or retention has removed rows from the table's topic",
+        "A row may have missed the table's row of its time: compaction, retention or a record cache has left rows out of the table's topic",
     )
 }
 

@@ -13,6 +13,7 @@
 
 use super::backlog::{DeferredRow, StepBacklog};
 use super::event::{Headers, JoinSide, RowEvent, WindowBounds};
+use super::event_time::latest_time;
 use super::record_error::RecordErrorKind;
 use super::state::{StateStore, encode_timed_row, entry_key, key_bytes, prefix_end, time_at, time_bytes};
 use super::step_context::StepContext;
@@ -235,9 +236,8 @@ pub(super) fn join_tables(
     if now.is_none() && before.is_none() {
         return;
     }
-    let timestamp = other
-        .as_ref()
-        .map_or(event.timestamp, |(timestamp, _)| event.timestamp.max(*timestamp));
+    let other_ms = other.as_ref().map_or(i64::MIN, |(timestamp, _)| *timestamp);
+    let timestamp = latest_time(other_ms, event.timestamp, ctx.progress[step.slot].now_ms);
     emitted.push(RowEvent {
         row: now,
         before: Some(before),

@@ -6,19 +6,36 @@ use super::state::{KEY_BYTES_MAX, key_bytes};
 use super::topology::{InputOrigin, StepAction, Topology};
 use crate::value::Value;
 
-/// A change of a table, in a repartition topic.
+/// A change of a table.
 pub(crate) struct TableChange {
     /// The encoded key of its row.
     pub key: Vec<u8>,
     pub is_deletion: bool,
+    pub time_ms: i64,
 }
 
-/// `None` if the record is damaged, or its key too large for a store.
-pub(crate) fn table_change(record: &InputRecord) -> Option<TableChange> {
+/// `None` if the record is damaged, or its key too large for a store. `time_ms` is the event time of a source's record.
+pub(crate) fn table_change(
+    record: &InputRecord,
+    is_repartitioned: bool,
+    time_ms: i64,
+) -> Option<TableChange> {
+    if !is_repartitioned {
+        return Some(TableChange {
+            key: record
+                .key
+                .as_deref()
+                .filter(|key| key.len() <= KEY_BYTES_MAX)?
+                .to_vec(),
+            is_deletion: record.value.is_none(),
+            time_ms,
+        });
+    }
     let event = read_repartitioned(record)?;
     Some(TableChange {
         key: Some(key_bytes(&event.key?, event.window)).filter(|key| key.len() <= KEY_BYTES_MAX)?,
         is_deletion: event.row.is_none(),
+        time_ms: event.timestamp,
     })
 }
 

@@ -16,6 +16,7 @@ use crate::value::{Row, Value};
 mod aggregate;
 mod backlog;
 mod cache;
+mod copied_rows;
 mod event;
 mod event_time;
 mod expiry;
@@ -35,13 +36,14 @@ mod topology;
 mod traits;
 mod write;
 
-pub(crate) use cache::RecordCache;
+pub(crate) use cache::{CacheMerging, RecordCache};
+pub(crate) use copied_rows::{StreamCopy, copied_from, order_id};
 pub(crate) use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput, WindowBounds};
-pub(crate) use event_time::{RowOrigin, Watermark, is_far_future};
+pub(crate) use event_time::{RowOrigin, Watermark, is_ahead_of_clock};
 pub(crate) use foreign_key_join::{subscriber_of, version_of};
 pub(crate) use gone_versions::GoneVersions;
 pub(crate) use key_request::{KeyAction, KeyRequest};
-pub(crate) use keyed_input::table_change;
+pub(crate) use keyed_input::{TableChange, table_change};
 pub(crate) use read::split_window;
 pub(crate) use record_error::{RecordError, RecordErrorKind, hint};
 pub(crate) use state::{MemoryStore, StateStore, Sweep, prefix_end, time_bytes};
@@ -118,6 +120,7 @@ impl Task {
                 has_delayed_rows: topology.has_delayed_rows(slot),
                 limit_ms: i64::MAX,
                 slowest_ms: i64::MAX,
+                expiry_ms: i64::MAX,
                 now_ms: 0,
             }
         });
@@ -237,20 +240,22 @@ impl Task {
         }
     }
 
-    /// Closes the windows of a sub-topology up to the watermark.
+    /// Closes the windows of a sub-topology up to the watermark, or without one up to the time of its only partition.
     pub(crate) fn close_windows(
         &mut self,
         part: usize,
+        time_ms: i64,
         now_ms: i64,
         state: &mut dyn StateStore,
     ) -> TaskResult {
         let mut done = TaskResult::default();
         let topology = Arc::clone(&self.topology);
-        let time_ms = self.watermark.time_ms;
         assert!(
-            self.watermark.is_limited(),
-            "without a limit, only rows close windows"
+            time_ms <= self.watermark.time_ms,
+            "no window closes beyond the watermark"
         );
+        // The time may be from a node whose clock is a little ahead.
+        let now_ms = now_ms.max(time_ms);
         // A step comes after its successor in the list. So in reverse, each step gets the rows of its
         // predecessors before its own time advances.
         let steps = topology.steps.iter().rev();
@@ -283,6 +288,7 @@ impl Task {
                 i64::MAX
             };
             progress.slowest_ms = watermark.slowest_ms();
+            progress.expiry_ms = watermark.expiry_ms;
             progress.has_delayed_rows |= watermark.expects_delayed_rows;
             let may_close = watermark.has_moved_behind(&self.watermark, progress.time);
             if let Some(end) = progress.kept_open_from.take_if(|_| may_close) {

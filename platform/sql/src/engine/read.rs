@@ -2,7 +2,8 @@
 
 use klamm_formats::time::Zone;
 
-use super::event::{DecodedRecord, InputRecord, RowEvent, WindowBounds};
+use super::copied_rows::own_headers;
+use super::event::{DecodedRecord, Headers, InputRecord, RowEvent, WindowBounds};
 use super::record_error::{RecordError, RecordErrorKind};
 use crate::catalog::{HeaderColumn, TimestampColumn, WindowKind};
 use crate::expression::{EvalContext, EvalError};
@@ -119,6 +120,7 @@ impl SourceReader {
         if self.kind == SourceKind::Table && key.as_ref().is_none_or(|key| key.iter().all(Value::is_null)) {
             return Err(RecordErrorKind::NullPrimaryKey.with("Skipping a record whose PRIMARY KEY is NULL"));
         }
+        let headers = own_headers(record);
         let mut timestamp = record.timestamp;
         let mut row = None;
         if let Some(bytes) = &record.value {
@@ -138,7 +140,7 @@ impl SourceReader {
                 let part = key.as_ref().and_then(|key| key.get(at));
                 all.insert(at, part.cloned().unwrap_or_default());
             }
-            all.extend(self.headers.iter().map(|column| header_value(column, record)));
+            all.extend(self.headers.iter().map(|column| header_value(column, &headers)));
             if let Some((at, column)) = &self.timestamp {
                 timestamp = column_time(&all[*at], column)
                     .map_err(|error| RecordErrorKind::NoTimestamp.with(error))?;
@@ -161,12 +163,12 @@ impl SourceReader {
             row,
             before: None,
             timestamp,
-            headers: record.headers.clone(),
+            headers,
         })
     }
 }
 
-fn header_value(column: &HeaderColumn, record: &InputRecord) -> Value {
+fn header_value(column: &HeaderColumn, headers: &Headers) -> Value {
     let bytes = |value: &Option<bytes::Bytes>| match value {
         Some(value) => Value::Bytes(value[..].into()),
         None => Value::Null,
@@ -174,12 +176,11 @@ fn header_value(column: &HeaderColumn, record: &InputRecord) -> Value {
     match &column.key {
         // If a name occurs several times, the last one counts.
         Some(key) => {
-            let found = record.headers.iter().rev().find(|(name, _)| **name == **key);
+            let found = headers.iter().rev().find(|(name, _)| **name == **key);
             found.map_or(Value::Null, |(_, value)| bytes(value))
         }
         None => Value::array(
-            record
-                .headers
+            headers
                 .iter()
                 .map(|(name, value)| Value::Struct([Value::text(&**name), bytes(value)].into())),
         ),

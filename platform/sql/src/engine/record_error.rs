@@ -77,7 +77,7 @@ impl RecordErrorKind {
             RecordErrorKind::NullKey | RecordErrorKind::NullPrimaryKey => "the key is NULL",
             RecordErrorKind::AllNull => "all columns of the value are NULL",
             RecordErrorKind::NoTimestamp => "the TIMESTAMP column has no valid time",
-            RecordErrorKind::FutureTimestamp => "the record's time is far in the future",
+            RecordErrorKind::FutureTimestamp => "the record's time is in the future",
             RecordErrorKind::Late => "the record's window has closed",
             RecordErrorKind::MissingVersion => "the table's row for the record's time is gone",
             RecordErrorKind::Expression => "an expression has failed",

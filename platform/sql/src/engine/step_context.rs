@@ -2,7 +2,7 @@
 
 use super::backlog::StepBacklog;
 use super::event::{JoinSide, TaskOutput};
-use super::event_time::{RowOrigin, Watermark, is_far_future};
+use super::event_time::{RowOrigin, Watermark, is_ahead_of_clock};
 use super::gone_versions::VersionCheck;
 use super::output_meter::OutputMeter;
 use super::record_error::RecordError;
@@ -29,6 +29,8 @@ pub(crate) struct StepProgress {
     pub limit_ms: i64,
     /// See [`Watermark::slowest_ms`].
     pub slowest_ms: i64,
+    /// See [`Watermark::expiry_ms`].
+    pub expiry_ms: i64,
     /// The clock for the record in hand.
     pub now_ms: i64,
 }
@@ -57,13 +59,12 @@ pub(crate) struct StepContext<'a> {
 }
 
 impl StepProgress {
-    /// The time that a row with this timestamp allows. A row from the far future allows none, or all rows after it
-    /// would be late for ever.
+    /// The time that a row with this timestamp allows.
     fn allowed_by(&self, timestamp: i64) -> i64 {
-        match is_far_future(timestamp, self.now_ms) {
-            true => i64::MIN,
-            false => timestamp.min(self.limit_ms),
+        if is_ahead_of_clock(timestamp, self.now_ms) {
+            return i64::MIN;
         }
+        timestamp.min(self.limit_ms)
     }
 
     pub(crate) fn advance(&mut self, timestamp: i64) -> i64 {
@@ -84,7 +85,7 @@ impl StepProgress {
     pub(crate) fn advance_side(&mut self, side: JoinSide, timestamp: i64) -> i64 {
         let timestamp = self.allowed_by(timestamp).max(timestamp.min(self.time));
         let time = &mut self.sides[usize::from(side == JoinSide::Right)];
-        *time = timestamp.max(*time);
+        *time = timestamp.min(self.expiry_ms).max(*time);
         self.changed = true;
         *time
     }

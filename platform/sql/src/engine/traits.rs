@@ -74,6 +74,12 @@ impl Topology {
         traits
     }
 
+    /// Whether the query only filters or copies a stream, whose rows keep their keys.
+    pub(crate) fn copies_stream(&self) -> bool {
+        let traits = self.traits(None);
+        !traits.has_state && !traits.rekeys && matches!(&self.inputs[..], [only] if !only.is_table)
+    }
+
     /// The sub-topology that writes the query's result. The first step is the root of the plan, which emits
     /// that result.
     pub(crate) fn sink_part(&self) -> usize {

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! entry   struct of the row's sequence number, value, source partition, time, and the clock if that was earlier;
-//!         releases before 0.6.0 end after the value
+//!         if the task sorts, then the row's offset and whether it may have been overtaken; releases before 0.6.0 end after the value
 //! ```
 
 use crate::value::Value;
@@ -20,6 +20,16 @@ pub(crate) struct RowOrder {
     pub time_ms: i64,
     /// When the task has processed the row.
     pub clock_ms: i64,
+    /// `None` unless the task sorts its input.
+    pub sorted: Option<SortedRow>,
+}
+
+/// Where a row was before its task sorted it. A row from the future is sorted behind the later rows of its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SortedRow {
+    /// In the partition that the task reads.
+    pub offset: i64,
+    pub may_be_overtaken: bool,
 }
 
 impl RowOrder {
@@ -32,7 +42,17 @@ impl RowOrder {
             Value::BigInt(self.time_ms),
         ];
         let clock = self.is_ahead().then_some(Value::BigInt(self.clock_ms));
-        Value::Struct(fields.into_iter().chain(clock).collect())
+        let clock = clock.or(self.sorted.map(|_| Value::Null));
+        let sorted = self
+            .sorted
+            .map(|row| [Value::BigInt(row.offset), Value::Boolean(row.may_be_overtaken)]);
+        Value::Struct(
+            fields
+                .into_iter()
+                .chain(clock)
+                .chain(sorted.into_iter().flatten())
+                .collect(),
+        )
     }
 
     pub(crate) fn of_entry(entry: &Value) -> RowOrder {
@@ -42,12 +62,25 @@ impl RowOrder {
             partition: number(2).and_then(|partition| i32::try_from(partition).ok()),
             time_ms: number(3).unwrap_or(i64::MIN),
             clock_ms: number(4).unwrap_or(i64::MAX),
+            sorted: number(5).map(|offset| SortedRow {
+                offset,
+                may_be_overtaken: matches!(field(entry, 6), Some(Value::Boolean(true))),
+            }),
         }
     }
 
     pub(crate) fn precedes(self, other: RowOrder) -> bool {
         if self.partition.is_some() && self.partition == other.partition {
-            return self.sequence < other.sequence;
+            // Offsets begin again if a repartition topic is lost, so they count only where the sequence may be wrong.
+            let last = if self.sequence < other.sequence {
+                other
+            } else {
+                self
+            };
+            let is_doubtful = last.sorted.is_some_and(|row| row.may_be_overtaken);
+            let both = self.sorted.zip(other.sorted).filter(|_| is_doubtful);
+            let [own, others] = both.map_or([0, 0], |(own, others)| [own.offset, others.offset]);
+            return (own, self.sequence) < (others, other.sequence);
         }
         // A row from the future must not stay later than the rows of the present that follow it.
         let are_both_ahead = self.is_ahead() && other.is_ahead();

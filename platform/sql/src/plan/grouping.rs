@@ -231,13 +231,12 @@ fn plan_windows(
     if size_ms < 1 {
         return Err("The size of a window must be greater than 0".to_owned());
     }
-    // Without a grace period, final results come as soon as possible.
-    let standard_ms = if emit == Some(EmitMode::Final) {
-        0
-    } else {
-        settings.default_grace_ms(size_ms)
-    };
-    let grace_ms = grace_ms.unwrap_or(standard_ms);
+    let standard_ms = settings.default_grace_ms(size_ms, emit == Some(EmitMode::Final));
+    // A window cannot stay open for longer than its RETENTION.
+    let possible_ms = retention_ms.map_or(i64::MAX, |retention_ms| {
+        retention_ms.saturating_sub(size_ms).max(0)
+    });
+    let grace_ms = grace_ms.unwrap_or(standard_ms.min(possible_ms));
     let needed_ms = size_ms.saturating_add(grace_ms);
     if let Some(retention_ms) = retention_ms.filter(|&retention| retention < needed_ms) {
         return Err(format!(

@@ -309,7 +309,7 @@ impl JoinCondition {
             layout,
             before_ms,
             after_ms,
-            grace_ms: grace_ms.unwrap_or(settings.default_grace_ms(before_ms.saturating_mul(2))),
+            grace_ms: grace_ms.unwrap_or(settings.default_grace_ms(before_ms.saturating_mul(2), false)),
             waits: grace_ms.is_some(),
         };
         let node = PlanNode::JoinStreams(Box::new(left_node), Box::new(right_node), spread);

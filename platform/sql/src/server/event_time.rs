@@ -10,9 +10,11 @@ use klamm_client::consumer::ConsumedRecord;
 use super::error::ServerError;
 use super::partition_group::{NO_TIME_MS, PartitionGroup};
 use super::schemas::SchemaCache;
-use super::watermark::is_ahead_of_clock;
 use crate::catalog::DataSource;
-use crate::engine::{RecordError, RecordErrorKind, TaskResult, Topology, is_far_future};
+use crate::engine::{RecordError, RecordErrorKind, TaskResult, Topology, is_ahead_of_clock};
+
+/// Right clocks differ a little, so only a row that is further ahead is worth a report.
+const REPORTED_LEAD_MS: i64 = 60_000;
 
 pub(crate) struct EventTimeOrder {
     topology: Arc<Topology>,
@@ -28,10 +30,11 @@ impl EventTimeOrder {
         }
     }
 
-    /// Returns an error for a row from the far future, if the query compares times.
+    /// Returns an error for a row of a wrong clock, if the query compares times.
     pub(crate) fn check_time(&self, time_ms: Option<i64>, now_ms: i64) -> Option<RecordError> {
-        let time_ms = time_ms.filter(|time_ms| self.compares_times && is_far_future(*time_ms, now_ms))?;
-        let message = format!("The time of a row is more than a day in the future. timestamp=[{time_ms}]");
+        let time_ms = time_ms
+            .filter(|time_ms| self.compares_times && time_ms.saturating_sub(now_ms) > REPORTED_LEAD_MS)?;
+        let message = format!("The time of a row is more than a minute in the future. timestamp=[{time_ms}]");
         Some(RecordErrorKind::FutureTimestamp.with(message))
     }
 
@@ -52,7 +55,7 @@ impl EventTimeOrder {
         let mut sources = sources.filter(|(_, source)| *source.topic == *record.topic);
         let is_table = sources.clone().any(|(at, _)| self.topology.inputs[at].is_table);
         let is_merged = self.compares_times && partition_group.topic_partitions().nth(1).is_some();
-        let keeps_order = is_table || is_merged && !sorts && sources.clone().next().is_some();
+        let keeps_order = is_table || is_merged && !sorts;
         let has_column = |(_, source): &(usize, &DataSource)| source.timestamp.is_some();
         let column = sources
             .find(has_column)
@@ -97,7 +100,7 @@ impl RecordTime {
         let is_missing = self.lacks_column || self.time_ms.is_none();
         if self.keeps_order && (is_missing || is_ahead_of_clock(time_ms, now_ms)) {
             partition_group.set_doubtful(at, time_ms);
-        } else if is_missing || is_far_future(time_ms, now_ms) {
+        } else if is_missing {
             partition_group.set_event_time(at, NO_TIME_MS);
         } else {
             partition_group.set_event_time(at, time_ms);

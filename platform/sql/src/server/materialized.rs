@@ -37,10 +37,15 @@ use super::store::PersistentStore;
 use super::system::spawn_thread;
 use super::table_copies::Backfill;
 use super::topic_reads::stable_ends;
+use super::transient_store::TransientStore;
+use super::watermark::{Stage, TableReadOrder, UpstreamObserver};
 use crate::catalog::{Catalog, DataSource, WindowKind};
-use crate::engine::{InputRecord, MemoryStore, RowEvent, StateStore, Task, TaskOutput, Topology, prefix_end};
+use crate::engine::{
+    InputRecord, MemoryStore, RowEvent, StateStore, TableChange, Task, TaskOutput, Topology, prefix_end,
+};
 use crate::lookup::{KeySpan, stored_key};
 use crate::plan::{PlanNode, SourceNode};
+use crate::settings::Settings;
 use crate::value::{Row, Value, decode_row, encode_row};
 
 /// The maximum number of materialized tables on a node. Beyond it, the least recently used one is dropped.
@@ -61,6 +66,9 @@ const PAGE_BYTES: usize = 128 << 10;
 
 /// A windowed table is rebuilt once at least this many of its offsets have expired, if they also outnumber the remaining ones.
 const EXPIRED_MIN: i64 = 100_000;
+
+/// What a copy knows about the order of its rows moves to the disk at this size.
+const ORDER_BYTES_MAX: usize = 128 << 10;
 
 /// One page of a scan: the rows as `engine` reads them, the spans that remain, and the counts of records that could not
 /// be read.
@@ -350,6 +358,9 @@ struct MaterializedTable<'a> {
     /// Merges the partitions by event time, because equal keys may be in different partitions.
     partition_group: PartitionGroup,
     order: EventTimeOrder,
+    /// `None` if a key's later offset always wins.
+    read_order: Option<TableReadOrder>,
+    order_store: TransientStore,
     schemas: SchemaCache,
     /// A task without steps, which only converts records to rows.
     task: Task,
@@ -382,7 +393,11 @@ impl<'a> MaterializedTable<'a> {
         let topology = Arc::new(Topology::new(&read));
         let mut backfill = Backfill::new(services, &topology);
         let is_aggregate = services.metastore.borrow().aggregate_of(source).is_some();
+        let stage = Stage::of_push_query(&topology, &Settings::default());
+        let upstream = UpstreamObserver::start(services, vec![stage]).await?;
         Ok(MaterializedTable {
+            read_order: TableReadOrder::new(&upstream.plan(0).inputs[0], first.starts.len()),
+            order_store: TransientStore::Memory(MemoryStore::default()),
             order: EventTimeOrder::new(&topology),
             consumer: backfill.consumer(admin.cluster(), starts.collect()),
             backfill,
@@ -516,7 +531,7 @@ impl<'a> MaterializedTable<'a> {
         self.partition_group
             .set_unfetched(|topic_partition| self.consumer.lag(topic_partition));
         let (source, mut none) = (self.source, MemoryStore::default());
-        while let Some(TimedRecord { record, .. }) = self.partition_group.pop() {
+        while let Some(TimedRecord { record, time_ms, .. }) = self.partition_group.pop() {
             let done = self
                 .schemas
                 .process(Some(source), &record, |record, decoded| {
@@ -559,18 +574,32 @@ impl<'a> MaterializedTable<'a> {
                     *latest = time.max(*latest);
                     self.purged_ms.entry(record.partition).or_insert(time);
                 }
-                // The merge orders only the records that exist already. An older row may be written later.
-                if source.timestamp.is_some()
-                    && self.first.starts.len() > 1
-                    && let Some(row) = &event.row
-                    && let Some(stored) = self.store.get(&key).and_then(|stored| decode_row(&stored))
-                    && is_superseded(source, row, &stored, unix_ms())
+                // The merge orders only the records that exist already, and only by their partitions.
+                let change = TableChange {
+                    key,
+                    is_deletion: event.row.is_none(),
+                    // A tombstone has no TIMESTAMP column, so the merge has given it a time.
+                    time_ms: if event.row.is_some() {
+                        event.timestamp
+                    } else {
+                        time_ms
+                    },
+                };
+                if let Some(order) = &mut self.read_order
+                    && !order.admit(&change, &record, unix_ms(), &mut self.order_store)
                 {
                     continue;
                 }
                 self.store
-                    .apply(&key, event.row.as_deref().map(encode_row).as_deref());
+                    .apply(&change.key, event.row.as_deref().map(encode_row).as_deref());
             }
+        }
+        if let Some(order) = &mut self.read_order {
+            order.changes.sweep(unix_ms(), &mut self.order_store);
+            if self.order_store.reserved_bytes() > ORDER_BYTES_MAX {
+                self.order_store.spill(&self.services.state)?;
+            }
+            self.order_store.maintain()?;
         }
         self.store.advance(0);
         if self.store.memory_bytes() > self.memtable_quota.bytes() || self.store.is_due(unix_ms()) {
@@ -680,14 +709,6 @@ impl<'a> MaterializedTable<'a> {
         let start = self.last.starts.get(&(self.topic.clone(), partition));
         start.is_some_and(|start| offset < *start) || is_past_retention(self.source, &self.latest_ms, row)
     }
-}
-
-/// Whether another partition has given a row's key a later version. A version from the future does not count, since it
-/// would freeze the key.
-fn is_superseded(source: &DataSource, row: &Row, stored: &Row, now_ms: i64) -> bool {
-    let partition_of = |row: &Row| source.partition_and_offset(row).0;
-    let stored_ms = source.row_time(stored);
-    partition_of(row) != partition_of(stored) && source.row_time(row) < stored_ms && stored_ms <= Some(now_ms)
 }
 
 /// Whether a row's window is at least the table's RETENTION older than the latest one of its partition.

@@ -58,6 +58,7 @@ mod statements;
 mod store;
 mod system;
 mod table_copies;
+mod table_history;
 mod thread_pool;
 mod topic_reads;
 mod transient;

@@ -8,7 +8,10 @@ use klamm_protocol::Str;
 use super::error::ServerError;
 use super::layout;
 use super::node::Server;
+use super::table_history::check_table_history;
+use crate::catalog::DataSource;
 use crate::engine::Topology;
+use crate::language::SourceKind;
 use crate::metastore::{CommandFacts, PersistentQuery};
 use crate::settings::JOIN_REPARTITION;
 
@@ -16,7 +19,7 @@ impl Server {
     /// Returns the facts that decide the plan of a query, which was planned without them.
     ///
     /// # Errors
-    /// Fails if joined topics have different numbers of partitions.
+    /// Fails if joined topics have different numbers of partitions, or a joined table lacks versions.
     pub(crate) async fn plan_facts(
         &self,
         query: &PersistentQuery,
@@ -30,6 +33,9 @@ impl Server {
             facts.keep_plan_of(&replaced.facts);
             return Ok(facts);
         }
+        if query.settings.starts_at_earliest() {
+            check_table_history(&self.services, topology).await?;
+        }
         let keyed = || {
             let inputs = topology.inputs.iter().enumerate();
             let inputs = inputs.filter(|(at, _)| topology.reads_by_key(*at));
@@ -37,7 +43,17 @@ impl Server {
         };
         facts.reads_one_partition = keyed().map(|(_, count)| count).max() == Some(1);
         let joins = topology.traits(None).joins;
-        for (source, count) in keyed().filter(|(_, count)| *count > 1) {
+        // One partition is enough to mix the changes of a key, if several tasks write a stream to it.
+        let is_over_stream = |source: &DataSource| {
+            let mut streams = metastore
+                .queries
+                .values()
+                .filter(|writer| writer.plan.kind == SourceKind::Stream);
+            source.kind == SourceKind::Table
+                && !joins
+                && streams.any(|writer| writer.sink.topic == source.topic)
+        };
+        for (source, count) in keyed().filter(|(source, count)| *count > 1 || is_over_stream(source)) {
             let creator = source.query.as_ref().and_then(|id| metastore.queries.get(id));
             let is_placed = creator.is_some_and(|creator| creator.facts.result_partitions == Some(count));
             if is_placed || !query.settings.is_on(JOIN_REPARTITION) {

@@ -38,6 +38,7 @@ use super::schemas::SchemaCache;
 use super::services::QueryServices;
 use super::system::{random_u64, spawn_thread};
 use super::table_copies::Backfill;
+use super::table_history::check_table_history;
 use super::thread_pool;
 use super::transient_store::TransientStore;
 use super::watermark::{InputScheduler, NextInput, Stage, UpstreamObserver, WaitReporter};
@@ -438,7 +439,12 @@ impl<'a> QueryExecutor<'a> {
             ends = admin.targets(&all, OffsetTarget::Time(TimeSpec::Latest)).await?;
         }
         let mut upstream = None;
-        if !is_finite && self.topology.traits(None).compares_times() {
+        if extent == ReadRange::All {
+            check_table_history(self.services, &self.topology).await?;
+        }
+        let traits = self.topology.traits(None);
+        let reads_table = self.topology.inputs.iter().any(|input| input.is_table);
+        if !is_finite && (traits.compares_times() || traits.aggregates_by_offset || reads_table) {
             let stage = Stage::of_push_query(&self.topology, settings);
             upstream = Some(UpstreamObserver::start(self.services, vec![stage]).await?);
         }
@@ -449,7 +455,8 @@ impl<'a> QueryExecutor<'a> {
             if let Some(upstream) = &mut upstream {
                 upstream.update_plans().await?;
                 scheduler.set_plan(upstream.plan(0));
-                self.may_spill |= scheduler.sorts();
+                let merges_table = upstream.plan(0).inputs.iter().any(|input| input.merges_table);
+                self.may_spill |= scheduler.sorts() || merges_table;
             }
             if !scheduler.can_buffer() {
                 fetch_more(
@@ -508,9 +515,9 @@ impl<'a> QueryExecutor<'a> {
                     self.complete(done, first_source, None, &no_record).await?;
                 }
                 // Each sub-topology first gets the rows of those that write to it.
-                Some(NextInput::CloseWindows) => {
+                Some(NextInput::CloseWindows(time_ms)) => {
                     for part in (0..topology.parts).rev() {
-                        let done = self.task.close_windows(part, unix_ms(), &mut self.state);
+                        let done = self.task.close_windows(part, time_ms, unix_ms(), &mut self.state);
                         self.complete(done, first_source, None, &no_record).await?;
                     }
                 }

@@ -9,6 +9,9 @@ pub(crate) use definitions::check_request_property;
 
 pub(crate) const DAY_MS: i64 = 24 * 3_600_000;
 
+/// Final results wait for the whole grace period, so it only outlasts the usual delays between producers.
+const FINAL_GRACE_MS: i64 = 30_000;
+
 /// The most threads of a query on one node. Each has its own transactions and buffers.
 const THREADS_MAX: usize = 8;
 
@@ -32,14 +35,25 @@ pub(crate) struct Settings {
 /// What a query uses where neither its statement nor a property says otherwise. It keeps them for life.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryDefaults {
-    /// The grace period of every window and join, whatever its size.
-    pub grace_ms: Option<i64>,
+    pub grace: DefaultGrace,
     /// The most elements of COLLECT_LIST and COLLECT_SET.
     pub collect_max: Option<i64>,
     /// Whether an aggregate writes every change of a row.
     pub lacks_cache: bool,
     /// Whether the formats of Protobuf write NULL as the zero of its type.
     pub writes_null_as_zero: bool,
+}
+
+/// The grace period of a window or join that names none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DefaultGrace {
+    /// A day, or [`FINAL_GRACE_MS`] with EMIT FINAL.
+    #[default]
+    DayOrSeconds,
+    /// A day, or none with EMIT FINAL.
+    DayOrNone,
+    /// A day less the window's size, or none with EMIT FINAL. ksqlDB has this.
+    RestOfDayOrNone,
 }
 
 impl Settings {
@@ -77,23 +91,28 @@ impl Settings {
             .unwrap_or(i64::MAX)
     }
 
-    /// The grace period of a window or join of this size that names none. As in ksqlDB, both add up to a day.
-    pub(crate) fn default_grace_ms(&self, size_ms: i64) -> i64 {
-        self.defaults
-            .grace_ms
-            .unwrap_or(DAY_MS.saturating_sub(size_ms).max(0))
+    /// The grace period of a window or join of this size that names none.
+    pub(crate) fn default_grace_ms(&self, size_ms: i64, is_final: bool) -> i64 {
+        match self.defaults.grace {
+            DefaultGrace::DayOrSeconds if is_final => FINAL_GRACE_MS,
+            _ if is_final => 0,
+            DefaultGrace::DayOrSeconds | DefaultGrace::DayOrNone => DAY_MS,
+            DefaultGrace::RestOfDayOrNone => DAY_MS.saturating_sub(size_ms).max(0),
+        }
     }
 
     /// The size of the record cache of a query that produces a table; 0 if there is none. Only an aggregate has one
     /// by default, since the rows of other tables change no more often than those of their sources.
     pub(crate) fn cache_bytes(&self, is_aggregate: bool) -> usize {
+        let default = (is_aggregate && !self.defaults.lacks_cache).then_some(CACHE_BYTES_DEFAULT);
+        self.chosen_cache_bytes().or(default).unwrap_or(0)
+    }
+
+    /// The size of the record cache, if a property sets it.
+    pub(crate) fn chosen_cache_bytes(&self) -> Option<usize> {
         let given = self.get("statestore.cache.max.bytes");
         let given = given.or_else(|| self.get("cache.max.bytes.buffering"));
-        let default = (is_aggregate && !self.defaults.lacks_cache).then_some(CACHE_BYTES_DEFAULT);
-        given
-            .and_then(|value| value.parse().ok())
-            .or(default)
-            .unwrap_or(0)
+        given.and_then(|value| value.parse().ok())
     }
 
     /// On how many other nodes the state of each task has a copy.

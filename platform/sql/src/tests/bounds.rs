@@ -151,14 +151,14 @@ fn windows_and_joins_return_a_large_output_in_parts_also_across_restarts() {
             input_of(last_topic),
             &record(0, 5000),
             Default::default(),
-            0,
+            5000,
             &mut state,
         );
         let mut parts = vec![done.outputs.len()];
         while task.is_unfinished() {
             task.prepare_commit(&mut state);
             task = Task::new(Arc::clone(&topology), 1, &mut state);
-            parts.push(task.resume(0, &mut state).outputs.len());
+            parts.push(task.resume(5000, &mut state).outputs.len());
         }
         assert_eq!(parts.iter().sum::<usize>(), COUNT, "{query}");
         assert!(parts.iter().all(|rows| *rows <= 1024), "{query}: {parts:?}");

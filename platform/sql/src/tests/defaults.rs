@@ -1,4 +1,4 @@
-//! Defaults and limits are ksqlDB's. The queries of earlier releases keep theirs.
+//! The defaults and limits of new queries. The queries of earlier releases keep theirs.
 
 use super::driver::Driver;
 use crate::engine::RecordErrorKind;
@@ -25,29 +25,14 @@ fn faults(driver: &Driver) -> Vec<RecordErrorKind> {
 }
 
 #[test]
-fn a_window_and_its_default_grace_period_last_a_day() {
-    for window in [
-        "TUMBLING (SIZE 1 DAY",
-        "HOPPING (SIZE 1 HOUR, ADVANCE BY 30 MINUTES",
-        "SESSION (30 MINUTES",
-    ] {
-        let create = format!(
-            "CREATE TABLE r AS SELECT k, COUNT(*) FROM a WINDOW {window}, RETENTION 1 DAY) GROUP BY k;"
-        );
-        assert_eq!(
-            with_query(CommandRules::default(), &create)
-                .metastore
-                .queries
-                .len(),
-            1
-        );
-    }
+fn the_default_grace_period_is_a_day() {
     let windows =
         "CREATE OR REPLACE TABLE r AS SELECT k, COUNT(*) FROM a WINDOW TUMBLING (SIZE 10 HOURS) GROUP BY k;";
     let join = "CREATE OR REPLACE STREAM r AS SELECT a.k, a.v FROM a JOIN b WITHIN 5 HOURS ON a.k = b.k;";
     for (statement, last_ms) in [(windows, 24 * HOUR_MS - 1), (join, 24 * HOUR_MS)] {
         for (rules, longer_ms) in [
-            (CommandRules::default(), 0),
+            (CommandRules::default(), 10 * HOUR_MS),
+            (command_rules(Some(5)), 0),
             (command_rules(Some(4)), 10 * HOUR_MS),
         ] {
             let mut driver = with_query(rules, statement);
@@ -62,6 +47,43 @@ fn a_window_and_its_default_grace_period_last_a_day() {
                 driver.send("a", Some("1"), Some(r#"{"v": 1}"#), 0);
                 assert_eq!(faults(&driver), expected, "{statement} {rules:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn a_retention_and_emit_final_shorten_the_default_grace_period() {
+    for (rules, window, emit, grace_ms) in [
+        (CommandRules::default(), "SIZE 1 DAY", "CHANGES", 24 * HOUR_MS),
+        (
+            CommandRules::default(),
+            "SIZE 1 DAY, RETENTION 30 HOURS",
+            "CHANGES",
+            6 * HOUR_MS,
+        ),
+        (
+            CommandRules::default(),
+            "SIZE 1 DAY, RETENTION 1 DAY",
+            "CHANGES",
+            0,
+        ),
+        (CommandRules::default(), "SIZE 1 DAY", "FINAL", 30_000),
+        (command_rules(Some(5)), "SIZE 1 DAY", "FINAL", 0),
+        (command_rules(Some(4)), "SIZE 1 DAY", "FINAL", 0),
+    ] {
+        let create = format!(
+            "CREATE TABLE r AS SELECT k, COUNT(*) FROM a WINDOW TUMBLING ({window}) GROUP BY k EMIT {emit};"
+        );
+        let mut driver = with_query(rules, &create);
+        for (later_ms, expected) in [(-1, vec![]), (0, vec![RecordErrorKind::Late])] {
+            driver.send(
+                "a",
+                Some("1"),
+                Some(r#"{"v": 1}"#),
+                24 * HOUR_MS + grace_ms + later_ms,
+            );
+            driver.send("a", Some("1"), Some(r#"{"v": 1}"#), 0);
+            assert_eq!(faults(&driver), expected, "{create} {rules:?}");
         }
     }
 }

@@ -72,8 +72,10 @@ pub(crate) struct TaskHealth {
     /// The event time up to which it has processed its input.
     #[serde(rename = "watermark")]
     pub watermark_ms: Option<i64>,
-    /// The input topic on whose account its records wait.
+    /// The source topic on whose account its records wait.
     pub waits_for: Option<String>,
+    /// That topic's partition whose time is behind the others.
+    pub waits_for_partition: Option<i32>,
     #[serde(skip)]
     pub waiting_since: Option<Instant>,
     pub memory_bytes: usize,
@@ -201,6 +203,7 @@ mod tests {
                 lag: Some(1),
                 watermark_ms: None,
                 waits_for: Some("t".to_owned()),
+                waits_for_partition: None,
                 waiting_since: Instant::now().checked_sub(waited),
                 memory_bytes: 0,
                 disk_bytes: 0,

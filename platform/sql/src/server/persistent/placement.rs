@@ -1,8 +1,7 @@
 //! [`PlacementCheck`]: notices that the two sides of a join, or the records of one source, were written with different
 //! partitioners.
 //!
-//! It is for queries that read a source by key as it is partitioned, and for copies of a stream, which merge a key's
-//! partitions in any order. Two producers that agree on another hash than murmur2 are
+//! It is for queries that read a source by key as it is partitioned. Two producers that agree on another hash than murmur2 are
 //! no fault. It sees each new record, and a sample of the keys in each restored state, since a table may never change.
 
 use std::collections::BTreeSet;
@@ -23,12 +22,8 @@ const SAMPLE_BYTES_MAX: usize = 256;
 /// What a worker knows about the partitioner of each input.
 pub(crate) struct PlacementCheck {
     sides: Vec<KeyPlacement>,
-    /// `None` for an input that is neither read by key nor copied.
+    /// `None` for an input that is not read by key.
     sources: Vec<Option<SplitKeys>>,
-    /// Whether the query only copies a stream, with its keys.
-    is_copy: bool,
-    /// Whether [`PlacementCheck::take_unordered`] has an error.
-    pub has_unordered_keys: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -72,14 +67,8 @@ impl PlacementCheck {
                 has_sql_encoding: true,
             },
         });
-        let traits = topology.traits(None);
-        let is_copy =
-            !traits.has_state && !traits.rekeys && topology.inputs.iter().all(|input| !input.is_table);
         let sources = topology.inputs.iter().enumerate().map(|(at, input)| {
-            let source = input
-                .from
-                .source()
-                .filter(|_| is_copy || topology.reads_by_key(at))?;
+            let source = input.from.source().filter(|_| topology.reads_by_key(at))?;
             // Only a query without state goes on when a result gets more partitions, which its writer may not use yet.
             Some(SplitKeys::new(
                 source.query.is_some() && topology.has_state(input.part),
@@ -88,21 +77,7 @@ impl PlacementCheck {
         PlacementCheck {
             sides: placements.collect(),
             sources: sources.collect(),
-            is_copy,
-            has_unordered_keys: false,
         }
-    }
-
-    /// Returns an error if a copy has lost the order of a key's rows since the last call. That matters only to some of
-    /// the queries that read the copy.
-    pub(crate) fn take_unordered(&mut self) -> Option<RecordError> {
-        std::mem::take(&mut self.has_unordered_keys).then(|| {
-            RecordErrorKind::MisplacedKey.with(
-                "The source has equal keys in different partitions, so their rows reach the result in any order. A query that \
-                 reads the result may take an old row for a key's latest. Let that query read the source, or let all \
-                 producers use one partitioner",
-            )
-        })
     }
 
     /// Returns an error for a misplaced record, and for the one that proves earlier records misplaced.
@@ -170,10 +145,6 @@ impl PlacementCheck {
 
     fn observe(&mut self, topology: &Topology, input: usize, key: ObservedKey<'_>) -> Option<RecordError> {
         let is_split = self.sources[input].as_mut()?.observe(key);
-        if self.is_copy {
-            self.has_unordered_keys |= is_split;
-            return None;
-        }
         self.observe_side(topology, input, key).or_else(|| {
             is_split.then(|| {
                 RecordErrorKind::MisplacedKey.with(

@@ -18,7 +18,7 @@ use super::pipelined_producer::{PipelinedProducer, TransactionOffsets};
 use super::retention::OldestResults;
 use super::topic_limits::{TopicLimits, explain_refusal};
 use crate::catalog::WindowKind;
-use crate::engine::{SinkWriter, TaskOutput};
+use crate::engine::{SinkWriter, StreamCopy, TaskOutput, Topology};
 use crate::expression::EvalError;
 use crate::metastore::PersistentQuery;
 use crate::plan::Sink;
@@ -42,6 +42,7 @@ pub(crate) struct RecordCollector<'a> {
     /// The sink's topic, with its number of partitions.
     topic: (Str, i32),
     writer: SinkWriter,
+    copy: Option<StreamCopy>,
     /// Whether the sink needs the registry.
     has_schemas: bool,
     layout: Arc<TopicLayout>,
@@ -59,6 +60,7 @@ impl<'a> RecordCollector<'a> {
     pub(crate) async fn start(
         cluster: &Cluster,
         query: &'a PersistentQuery,
+        topology: &Topology,
         limits: TopicLimits,
         layout: &Arc<TopicLayout>,
         id: Str,
@@ -78,11 +80,13 @@ impl<'a> RecordCollector<'a> {
         let sink = &query.sink;
         let topic: Str = sink.topic.as_str().into();
         let partitions = Admin::new(cluster.clone()).topic(&topic).await?.partitions.len();
+        let partitions = i32::try_from(partitions).unwrap_or(i32::MAX);
         let mut producer = TransactionalProducer::start(cluster.clone(), producing, transactions).await?;
         producer.allow_records_up_to(BYTES_MAX);
         Ok(RecordCollector {
             sink,
-            topic: (topic, i32::try_from(partitions).unwrap_or(i32::MAX)),
+            topic: (topic, partitions),
+            copy: StreamCopy::of(topology, layout.parts[0].partitions, partitions),
             writer: SinkWriter::new(sink),
             has_schemas: TopicFormats::of_sink(sink).has_schemas(),
             layout: Arc::clone(layout),
@@ -121,12 +125,18 @@ impl<'a> RecordCollector<'a> {
                     .as_ref()
                     .map(|key| &key[..key.len().saturating_sub(window_bytes)]);
                 let (topic, partitions) = &self.topic;
+                let mut partition = hashed.map(|hashed| partition_of_key(hashed, *partitions));
+                let mut headers = &event.headers[..];
+                if let Some((copy, source)) = self.copy.as_mut().zip(order.source_partition()) {
+                    partition = partition.or(copy.keyless_partition(order.partition));
+                    headers = copy.headers(headers, source, partition);
+                }
                 RecordRef {
                     topic,
-                    partition: hashed.map(|hashed| partition_of_key(hashed, *partitions)),
+                    partition,
                     key: key.as_deref(),
                     value: value.as_deref(),
-                    headers: &event.headers,
+                    headers,
                     timestamp_ms: Some(timestamp_ms),
                 }
             }

@@ -144,7 +144,8 @@ impl<'a> Worker<'a> {
         };
         let configs = TopicConfigs::connect(services, &cluster).await?;
         let limits = TopicLimits::prepare(configs.clone(), query, &topology, &layout).await?;
-        let collector = RecordCollector::start(&cluster, query, limits, &layout, transactional_id).await?;
+        let collector =
+            RecordCollector::start(&cluster, query, &topology, limits, &layout, transactional_id).await?;
         let mut checking = JoinSet::new();
         checking.spawn(watch_partition_counts(
             Arc::clone(&layout),
@@ -157,7 +158,8 @@ impl<'a> Worker<'a> {
             results: ResultWriter {
                 query,
                 collector,
-                cache: record_cache(query.plan.cache_bytes(&query.settings)),
+                cache: record_cache(query.plan.cache_bytes(&query.settings))
+                    .with_merging(query.cache_merging()),
                 cache_memory: MemoryReservation::new(),
                 skips_cache: false,
                 receipts: Vec::new(),
@@ -260,7 +262,7 @@ impl<'a> Worker<'a> {
     /// before all are processed.
     async fn catch_up(&mut self, began: Instant, stop: &watch::Receiver<bool>) -> Result<bool, ServerError> {
         self.upstream.update_plans().await?;
-        self.results.skips_cache = self.upstream.plan(0).feeds_join;
+        self.results.skips_cache = self.upstream.plan(0).feeds_lookup;
         for (id, active) in &mut self.active {
             active.scheduler.set_plan(self.upstream.plan(id.part));
             active.scheduler.set_clock(unix_ms());
@@ -393,7 +395,6 @@ impl<'a> Worker<'a> {
             () = self.inputs.readable() => {}
             () = self.state_manager.wait_for_changelog() => {}
             () = self.group.changed() => {}
-            () = self.upstream.statement_applied(), if self.placement.has_unordered_keys => {}
             () = stopped(stop) => {}
             () = sleep_until(until.into()) => {}
         }
@@ -402,11 +403,9 @@ impl<'a> Worker<'a> {
 
     /// Returns when the next commit is due for maintenance, even if no record arrives.
     fn maintenance_due(&self) -> Instant {
-        let wait_ms = self
-            .state_manager
-            .due_ms()
-            .unwrap_or(i64::MAX)
-            .saturating_sub(unix_ms());
+        let due_ms = self.running().filter_map(InputScheduler::clock_due_ms);
+        let due_ms = due_ms.chain(self.state_manager.due_ms()).min();
+        let wait_ms = due_ms.unwrap_or(i64::MAX).saturating_sub(unix_ms());
         let checkpoint = Instant::now() + Duration::from_millis(wait_ms.clamp(0, IDLE_MAX_MS).unsigned_abs());
         let purge = (!self.purgeable.is_empty()).then_some(self.purge_due);
         let others = purge.into_iter().chain(self.results.counts.measure_due());
@@ -611,7 +610,9 @@ impl<'a> Worker<'a> {
                 Some(NextInput::Record(timed)) => timed,
                 Some(other) => {
                     let mut result = match other {
-                        NextInput::CloseWindows => task.close_windows(id.part, now_ms, state),
+                        NextInput::CloseWindows(time_ms) => {
+                            task.close_windows(id.part, time_ms, now_ms, state)
+                        }
                         _ => task.resume(now_ms, state),
                     };
                     self.results
@@ -681,11 +682,6 @@ impl<'a> Worker<'a> {
     /// it leaves the commit running unless such work is due. Returns whether there was a transaction.
     async fn commit(&mut self, has_backlog: bool) -> Result<bool, ServerError> {
         self.finish_commit().await?;
-        if self.upstream.plan(0).has_ordered_reader
-            && let Some(unordered) = self.placement.take_unordered()
-        {
-            self.results.note(&unordered, None).await;
-        }
         let is_open = self.begin_commit().await?;
         self.state_manager.maintain()?;
         let needs_checkpoint = self.state_manager.needs_checkpoint();
@@ -713,7 +709,11 @@ impl<'a> Worker<'a> {
     async fn begin_commit(&mut self) -> Result<bool, ServerError> {
         let began = Instant::now();
         let mut offsets = OffsetCommits::new();
+        let merged_until_ms = self.results.cache.take_merged_until_ms();
         for (id, active) in &mut self.active {
+            if let Some(time_ms) = merged_until_ms.filter(|_| id.part == self.topology.sink_part()) {
+                active.scheduler.on_merged(time_ms);
+            }
             active.prepare_commit(self.state_manager.stores.get_mut(id), &mut offsets);
         }
         if offsets.is_empty() {
@@ -787,14 +787,14 @@ impl<'a> Worker<'a> {
                 TaskRole::WarmUp => ("WARMING_UP", self.state_manager.lag(*id)),
             };
             let scheduler = self.active.get(id).map(|active| &active.scheduler);
+            let awaited = scheduler.and_then(InputScheduler::waits_for);
             TaskHealth {
                 task: id.to_string(),
                 state,
                 lag,
                 watermark_ms: scheduler.and_then(InputScheduler::watermark_ms),
-                waits_for: scheduler
-                    .and_then(InputScheduler::waits_for)
-                    .map(ToString::to_string),
+                waits_for: awaited.map(|awaited| awaited.topic.to_string()),
+                waits_for_partition: awaited.and_then(|awaited| awaited.partition),
                 waiting_since: self.active.get(id).and_then(|active| active.waiting_since),
                 memory_bytes: store.map_or(0, PersistentStore::memory_bytes),
                 disk_bytes: store.map_or(0, PersistentStore::disk_bytes),

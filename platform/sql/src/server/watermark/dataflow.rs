@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::Str;
 
-use super::order_plan::{InputOrder, InputPlan, OrderPlan, TimeRole, UpstreamStage};
+use super::order_plan::{InputOrder, InputPlan, OrderPlan, TimeRole, UpstreamStage, VersionOrder};
 use super::stage::{Stage, StageInput};
 use crate::engine::PartTraits;
 use crate::metastore::Metastore;
@@ -17,10 +17,8 @@ pub(crate) struct Dataflow {
     stages: Vec<Stage>,
     /// The topics that terminated queries have written.
     former_results: BTreeSet<Str>,
-    /// Whether a join reads the query's result as a table, also through other queries.
-    feeds_join: bool,
-    /// See [`OrderPlan::has_ordered_reader`].
-    has_ordered_reader: bool,
+    /// See [`OrderPlan::feeds_lookup`].
+    feeds_lookup: bool,
 }
 
 /// The number of partitions of each topic.
@@ -49,18 +47,7 @@ impl Dataflow {
         Dataflow {
             stages,
             former_results,
-            feeds_join: reaches(
-                own,
-                metastore,
-                |input| input.is_table,
-                |_, traits| traits.joins_tables,
-            ),
-            has_ordered_reader: reaches(
-                own,
-                metastore,
-                |_| true,
-                |input, traits| input.is_table || traits.aggregates_by_offset,
-            ),
+            feeds_lookup: feeds_lookup(own, metastore),
         }
     }
 
@@ -137,6 +124,7 @@ impl Dataflow {
             let inputs = writer.inputs.iter();
             UpstreamStage {
                 group: writer.group.clone(),
+                is_own: writer.group == stage.group,
                 inputs: inputs
                     .map(|input| plan_input(input, timed.contains(at), &order[..position]))
                     .collect(),
@@ -151,13 +139,29 @@ impl Dataflow {
         let stream = sources.clone().find(|input| input.is_stream);
         let validates_rows = !query.joins && sources.clone().all(|input| !self.is_derived(input));
         let inputs = stage.inputs.iter().map(|input| InputPlan {
+            source_topic: self.source_of(input).topic.clone(),
             order: self.order_of(input, query, partitions),
             is_table: input.is_table,
             is_lookup_table: input.is_lookup_table,
             validates_rows,
-            merges_table: input.is_table && input.has_source_rows,
+            has_copied_rows: self.has_copied_rows(input, query, partitions),
+            merges_table: input.is_table
+                && (input.has_source_rows
+                    || stage.is_transient && !query.joins && self.has_split_keys(input, query, partitions)),
             ..plan_input(input, true, if awaited.contains(&input) { &order } else { &[] })
         });
+        let can_sort = stage.traits.has_state && awaited.iter().any(|input| self.is_derived(input));
+        let sorts_for_join = self.feeds_lookup || stage.traits.joins_tables || self.subscribes(reader);
+        // A later stage sorts the results of a join of streams.
+        let makes_versions = stage.makes_table && (stage.result.is_some() || !stage.traits.joins_streams);
+        let versions =
+            if sorts_for_join || !can_sort || !makes_versions || !self.mixes(stage, query, partitions) {
+                VersionOrder::Kept
+            } else if stage.sorts_in_advance {
+                VersionOrder::SortedInAdvance
+            } else {
+                VersionOrder::Lost
+            };
         let reads_delayed_rows = order.iter().any(|at| self.stages[*at].traits.delays_rows);
         let has_versions = stage.traits.joins_tables && (reads_delayed_rows || stage.traits.delays_rows);
         let keeps_keys = |stream: &&StageInput| {
@@ -169,15 +173,13 @@ impl Dataflow {
             traits: stage.traits,
             inputs: inputs.collect(),
             upstream: upstream.collect(),
-            sorts: stage.traits.has_state
-                && (self.feeds_join || stage.traits.joins_tables || self.subscribes(reader))
-                && awaited.iter().any(|input| self.is_derived(input)),
+            sorts: can_sort && sorts_for_join || versions == VersionOrder::SortedInAdvance,
             needs_watermark: stage.traits.has_windows || has_versions && stream.is_some(),
             keyed_source: stream.filter(keeps_keys).map(|stream| stream.topic.clone()),
             idle_ms: stage.idle_ms,
             reads_delayed_rows,
-            feeds_join: self.feeds_join,
-            has_ordered_reader: self.has_ordered_reader,
+            feeds_lookup: self.feeds_lookup,
+            versions,
             subscribing: stage
                 .resolves
                 .then(|| Box::new(self.order_plan(own().count() - 1, partitions))),
@@ -255,6 +257,56 @@ impl Dataflow {
         }
     }
 
+    /// See [`InputPlan::has_copied_rows`].
+    fn has_copied_rows(&self, input: &StageInput, query: PartTraits, partitions: &PartitionCounts) -> bool {
+        let has_several = |input: &StageInput| partitions.get(&input.topic).is_some_and(|count| *count > 1);
+        let upstream = self.upstream([input], |_| true);
+        self.writers(input).any(|at| self.stages[at].copies_stream)
+            && upstream
+                .iter()
+                .flat_map(|at| &self.stages[*at].inputs)
+                .any(has_several)
+            && self.order_of(input, query, partitions) == InputOrder::Offsets
+    }
+
+    /// Whether the rows of a stage reach it out of the order of time, even if each source partition has that order.
+    fn mixes(&self, stage: &Stage, query: PartTraits, partitions: &PartitionCounts) -> bool {
+        let [input] = &stage.inputs[..] else { return true };
+        if !input.is_repartition {
+            return self.order_of(input, query, partitions) != InputOrder::Offsets
+                || self.has_copied_rows(input, query, partitions);
+        }
+        self.writers(input).map(|at| &self.stages[at]).any(|writer| {
+            let has_one_task = writer
+                .inputs
+                .iter()
+                .all(|input| partitions.get(&input.topic) == Some(&1));
+            !has_one_task || self.mixes(writer, query, partitions)
+        })
+    }
+
+    /// Whether the offsets of a table's topic may not order the changes of a key. Producers may put it into several
+    /// partitions, and so may the tasks that write a stream. A query that writes a table gives each key to one task.
+    fn has_split_keys(&self, input: &StageInput, query: PartTraits, partitions: &PartitionCounts) -> bool {
+        let mut writers = self.writers(input).peekable();
+        if writers.peek().is_none() {
+            return !self.is_derived(input);
+        }
+        writers.any(|at| self.stages[at].writes_stream)
+            && self.order_of(input, query, partitions) != InputOrder::Offsets
+    }
+
+    /// The input by which a query reads the rows of a repartition topic, or else the input itself. Of several, it is one
+    /// that another query writes, since that query may be behind.
+    fn source_of<'a>(&'a self, input: &'a StageInput) -> &'a StageInput {
+        let writers = self.upstream([input], |input| input.is_repartition);
+        let inputs = writers.into_iter().flat_map(|at| &self.stages[at].inputs);
+        let sources = inputs.filter(|input| !input.is_repartition);
+        sources
+            .min_by_key(|input| !self.is_derived(input))
+            .unwrap_or(input)
+    }
+
     /// The stages whose records reach these inputs, through the inputs that `follows` accepts.
     fn upstream<'a>(
         &'a self,
@@ -296,19 +348,12 @@ fn combined<'a>(stages: impl Iterator<Item = &'a Stage> + Clone) -> PartTraits {
         joins_tables: any(|traits| traits.joins_tables),
         rekeys: any(|traits| traits.rekeys),
         delays_rows: any(|traits| traits.delays_rows),
-        aggregates_by_offset: any(|traits| traits.aggregates_by_offset),
         ..PartTraits::default()
     }
 }
 
-/// Whether a query's result reaches a query that `is_wanted` accepts, through the inputs that `follows` accepts.
-/// `is_wanted` gets the input, and the traits of its query.
-fn reaches(
-    query: &[Stage],
-    metastore: &Metastore,
-    follows: fn(&StageInput) -> bool,
-    is_wanted: fn(&StageInput, PartTraits) -> bool,
-) -> bool {
+/// See [`OrderPlan::feeds_lookup`].
+fn feeds_lookup(query: &[Stage], metastore: &Metastore) -> bool {
     let mut pending: Vec<Str> = query.iter().filter_map(|stage| stage.result.clone()).collect();
     let mut seen = BTreeSet::new();
     while let Some(topic) = pending.pop() {
@@ -324,11 +369,11 @@ fn reaches(
             .filter(|reader| reader.plan.sources.iter().any(has_topic))
         {
             let stages = Stage::of_query(reader);
-            let mut inputs = stages.iter().flat_map(|stage| &stage.inputs);
-            let Some(input) = inputs.find(|input| input.topic == topic && follows(input)) else {
+            let inputs = || stages.iter().flat_map(|stage| &stage.inputs);
+            if !inputs().any(|input| input.topic == topic && input.is_table) {
                 continue;
-            };
-            if is_wanted(input, combined(stages.iter())) {
+            }
+            if inputs().any(|input| input.is_stream) {
                 return true;
             }
             if seen.insert(&reader.sink.topic) {

@@ -1,21 +1,18 @@
 //! [`InputState`]: what a task knows about one of its partitions: its time, and where its records go in a sorted order.
 
+use std::collections::BTreeMap;
+
 use klamm_protocol::ids::TopicPartition;
 
 use super::order_plan::{InputOrder, InputPlan};
-use super::progress::{InputProgress, OrderStamp, WriterOrder};
+use super::progress::{InputProgress, OrderStamp, RowsAhead, WriterOrder};
 use super::reorder_buffer::{LastOfKey, SortPosition};
 use crate::engine::{
-    GoneVersions, InputRecord, RowOrigin, StateStore, TaskResult, is_far_future, subscriber_of, version_of,
+    GoneVersions, InputRecord, RowOrigin, StateStore, TaskResult, copied_from, is_ahead_of_clock,
+    subscriber_of, version_of,
 };
+use crate::function::by_offset::SortedRow;
 use crate::server::partition_group::{NO_TIME_MS, TimedRecord};
-
-/// How far a right clock may be ahead of this node's.
-const CLOCK_SKEW_MS: i64 = 5000;
-
-pub(crate) fn is_ahead_of_clock(time_ms: i64, now_ms: i64) -> bool {
-    time_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
-}
 
 pub(crate) struct InputState {
     pub topic_partition: TopicPartition,
@@ -23,8 +20,12 @@ pub(crate) struct InputState {
     /// Whether it is the left table of a join by a foreign key, which has a stage of its own.
     pub subscribes: bool,
     pub gone: Option<GoneVersions>,
-    /// The partition's time: the greatest event time of its processed rows.
+    /// The partition's time: the greatest event time of its processed rows, and never ahead of the clock.
     pub time_ms: Option<i64>,
+    /// The rows of a stream that wait for the clock to move that time.
+    pub ahead: Option<RowsAhead>,
+    /// If it [has copied rows](InputPlan::has_copied_rows), the time of each partition that they stem from.
+    sources_ms: BTreeMap<Option<i32>, i64>,
     /// The greatest time that the reorder buffer has got since it was last empty, except from doubtful records.
     pub latest_ms: Option<i64>,
     /// All records before this offset are processed.
@@ -39,52 +40,100 @@ impl InputState {
             subscribes: false,
             gone: committed.gone,
             time_ms: committed.partition_ms(),
+            ahead: committed.ahead,
+            sources_ms: BTreeMap::new(),
             latest_ms: committed.latest_ms,
             processed: committed.processed,
         }
     }
 
-    /// The source partition of a record, and its writer's stamp.
     pub(crate) fn writer_order(&self, record: &InputRecord) -> WriterOrder {
-        match record.key.as_deref().filter(|_| self.plan.is_repartition) {
-            Some(key) => WriterOrder::split(key).0,
-            None => WriterOrder {
-                partition: record.partition,
-                stamp: None,
-            },
-        }
+        WriterOrder::of(record, &self.plan)
     }
 
     /// The origin of a stream's record that the task is about to process.
-    pub(crate) fn origin_of(&self, record: &InputRecord) -> RowOrigin {
-        let WriterOrder { partition, stamp } = self.writer_order(record);
+    pub(crate) fn origin_of(&self, record: &InputRecord, is_sorted: bool) -> RowOrigin {
+        let order = self.writer_order(record);
         let time_ms = match self.plan.order {
             InputOrder::Offsets => Some(self.time_ms.unwrap_or(i64::MIN)),
-            _ => stamp.filter(|stamp| !stamp.is_ahead).map(|stamp| stamp.time_ms),
+            _ => order
+                .stamp
+                .filter(|stamp| !stamp.is_ahead)
+                .map(|stamp| stamp.time_ms),
         };
         RowOrigin {
-            partition: time_ms.map(|_| partition),
+            partition: time_ms.map(|_| order.partition),
             time_ms: time_ms.unwrap_or(i64::MIN),
             is_exempt: !self.plan.validates_rows,
+            copied_from: order.copied_from,
+            sorted: is_sorted.then(|| SortedRow {
+                offset: record.offset,
+                may_be_overtaken: order.stamp.is_none_or(|stamp| stamp.time_ms < record.timestamp),
+            }),
         }
     }
 
-    /// Advances the partition's time with a record that the task has processed, as a table's change or a stream's row.
-    ///
-    /// One wrong time would misplace all later records. So a stream's time does not follow the far future, and a table's
-    /// follows no doubtful record.
-    pub(crate) fn advance(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult, now_ms: i64) {
-        let time_ms = match self.writer_order(&timed.record).stamp {
-            Some(stamp) => (!stamp.is_ahead).then_some(stamp.time_ms),
-            None if is_table => result
-                .time_ms
-                .min(Some(timed.time_ms))
-                .filter(|ms| !is_ahead_of_clock(*ms, now_ms)),
-            None => result
-                .time_ms
-                .filter(|ms| !result.is_filtered && !is_far_future(*ms, now_ms)),
+    /// The time of the source partition of a stream's row that the task has just processed.
+    pub(crate) fn source_ms(&self, origin: RowOrigin) -> Option<i64> {
+        if self.plan.is_repartition {
+            Some(origin.time_ms)
+        } else if self.plan.has_copied_rows {
+            self.sources_ms.get(&origin.copied_from).copied()
+        } else {
+            self.time_ms
+        }
+    }
+
+    /// Moves the partition's time to the rows that the clock has reached. Returns whether there are any.
+    pub(crate) fn set_clock(&mut self, now_ms: i64) -> bool {
+        // The clock may have been set back.
+        self.time_ms = self.time_ms.min(Some(now_ms));
+        let Some(ahead) = self.ahead.take_if(|ahead| ahead.earliest_ms <= now_ms) else {
+            return false;
         };
-        self.time_ms = self.time_ms.max(time_ms);
+        self.time_ms = self.time_ms.max(Some(ahead.earliest_ms));
+        self.add_row(ahead.last_ms, now_ms);
+        true
+    }
+
+    /// Notes the time of a stream's row. A row of the present shows that the rows ahead of it had wrong times.
+    fn add_row(&mut self, time_ms: i64, now_ms: i64) {
+        if is_ahead_of_clock(time_ms, now_ms) {
+            self.ahead = Some(RowsAhead {
+                earliest_ms: self.ahead.map_or(time_ms, |ahead| ahead.earliest_ms.min(time_ms)),
+                last_ms: time_ms,
+            });
+        } else {
+            self.ahead = None;
+            self.time_ms = self.time_ms.max(Some(time_ms));
+        }
+    }
+
+    /// Notes the time of a copied row. Returns it, or the time of its source partition if that is later.
+    fn add_copied_row(&mut self, record: &InputRecord, time_ms: i64, now_ms: i64) -> i64 {
+        let source_ms = self.sources_ms.entry(copied_from(record)).or_insert(NO_TIME_MS);
+        if !is_ahead_of_clock(time_ms, now_ms) {
+            *source_ms = time_ms.max(*source_ms);
+        }
+        time_ms.max(*source_ms)
+    }
+
+    /// Advances the partition's time with a record that the task has processed, as a table's change or a stream's row.
+    pub(crate) fn advance(&mut self, timed: &TimedRecord, is_table: bool, result: &TaskResult, now_ms: i64) {
+        if let Some(stamp) = self.stamp_of(&timed.record) {
+            self.time_ms = self.time_ms.max((!stamp.is_ahead).then_some(stamp.time_ms));
+        } else if is_table {
+            // One doubtful record would misplace all later ones.
+            let time_ms = result.time_ms.min(Some(timed.time_ms));
+            self.time_ms = self
+                .time_ms
+                .max(time_ms.filter(|ms| !is_ahead_of_clock(*ms, now_ms)));
+        } else if let Some(time_ms) = result.time_ms.filter(|_| !result.is_filtered) {
+            self.add_row(time_ms, now_ms);
+            if self.plan.has_copied_rows {
+                self.add_copied_row(&timed.record, time_ms, now_ms);
+            }
+        }
     }
 
     /// A record's position in the reorder buffer: the time of its source partition if that is known, and else its own.
@@ -99,11 +148,10 @@ impl InputState {
         let latest_ms = self.latest_ms.unwrap_or(NO_TIME_MS);
         let has_offset_order = self.plan.order == InputOrder::Offsets;
         let mut time_ms = match stamp {
-            // One fast clock must not make the later rows of its partition find the table's future.
-            Some(stamp) if !self.plan.is_table && is_ahead_of_clock(stamp.time_ms, now_ms) => {
-                timed.record.timestamp
-            }
-            Some(stamp) => stamp.time_ms,
+            Some(stamp) if self.plan.is_table => stamp.time_ms,
+            // A row that was ahead of the clock has not moved its partition's time.
+            Some(stamp) => stamp.time_ms.max(timed.record.timestamp),
+            None if self.plan.has_copied_rows => self.add_copied_row(&timed.record, timed.time_ms, now_ms),
             None if has_offset_order || timed.time_ms == NO_TIME_MS => timed.time_ms.max(latest_ms),
             None => timed.time_ms,
         };
@@ -162,7 +210,10 @@ impl InputState {
             InputOrder::Responses => LastOfKey::new(input, &version_of(record)?),
             InputOrder::Rekeyed => return None,
             _ if self.plan.is_repartition => LastOfKey::new(input, WriterOrder::split(key?).1),
-            _ => LastOfKey::new(input, key?),
+            _ => match self.writer_order(record).copied_from {
+                Some(source) => LastOfKey::new(input, &[key?, &source.to_be_bytes()].concat()),
+                None => LastOfKey::new(input, key?),
+            },
         })
     }
 }

@@ -8,9 +8,9 @@
 //! value   a row with one entry as for LATEST_BY_OFFSET, whose value is NULL, or for a deletion the time of its expiry
 //! ```
 
-use super::input_state::InputState;
-use super::order_plan::InputOrder;
-use crate::engine::{InputRecord, StateStore, Sweep, table_change};
+use super::order_plan::{InputOrder, InputPlan};
+use super::progress::WriterOrder;
+use crate::engine::{InputRecord, StateStore, Sweep, TableChange};
 use crate::function::by_offset::{RowOrder, value_of};
 use crate::server::store::DELETE_RETENTION_MS;
 use crate::value::{Value, decode_row, encode_row};
@@ -25,29 +25,26 @@ pub(crate) struct LatestChanges {
 }
 
 impl LatestChanges {
-    /// Whether a repartitioned change is the latest of its key, which it then remains until a later one.
+    /// Whether a change is the latest of its key, which it then remains until a later one.
     pub(crate) fn admit(
         &mut self,
-        record: &InputRecord,
-        input: &InputState,
+        change: &TableChange,
+        order: WriterOrder,
+        input_order: InputOrder,
         now_ms: i64,
         state: &mut dyn StateStore,
     ) -> bool {
-        let Some(change) = table_change(record) else {
-            return true;
-        };
         let key = [&PREFIX[..], &change.key].concat();
-        let order = input.writer_order(record);
         let order = RowOrder {
-            // With equal times, a pull query takes the greater partition's row too.
-            sequence: order.partition.into(),
-            partition: (input.plan.order != InputOrder::Rekeyed).then_some(order.partition),
+            // With equal times, the greater partition's row counts, so that all readers agree.
+            sequence: order.order_id().into(),
+            partition: (input_order != InputOrder::Rekeyed).then_some(order.order_id()),
             // The stamp is earlier if the row's own time is doubtful.
             time_ms: order
                 .stamp
-                .map_or(i64::MAX, |stamp| stamp.time_ms)
-                .min(record.timestamp),
+                .map_or(change.time_ms, |stamp| stamp.time_ms.min(change.time_ms)),
             clock_ms: now_ms,
+            sorted: None,
         };
         let latest = state.get(&key).and_then(|stored| entry_of(&stored));
         if latest.is_some_and(|latest| order.precedes(RowOrder::of_entry(&latest))) {
@@ -75,6 +72,34 @@ impl LatestChanges {
         for key in expired {
             state.put(key, None);
         }
+    }
+}
+
+/// Lets the copy for pull queries choose the same rows as a query of the table does.
+pub(crate) struct TableReadOrder {
+    plan: InputPlan,
+    pub changes: LatestChanges,
+}
+
+impl TableReadOrder {
+    /// `None` if the offsets of the table's topic order all changes of a key.
+    pub(crate) fn new(plan: &InputPlan, partitions: usize) -> Option<TableReadOrder> {
+        plan.merges_partitions(partitions).then(|| TableReadOrder {
+            plan: plan.clone(),
+            changes: LatestChanges::default(),
+        })
+    }
+
+    /// See [`LatestChanges::admit`].
+    pub(crate) fn admit(
+        &mut self,
+        change: &TableChange,
+        record: &InputRecord,
+        now_ms: i64,
+        state: &mut dyn StateStore,
+    ) -> bool {
+        let order = WriterOrder::of(record, &self.plan);
+        self.changes.admit(change, order, self.plan.order, now_ms, state)
     }
 }
 

@@ -26,7 +26,7 @@ mod tests;
 mod tracker;
 mod wait_notice;
 
-pub(crate) use self::input_state::is_ahead_of_clock;
+pub(crate) use self::latest_changes::TableReadOrder;
 pub(crate) use self::log_gaps::GapFinder;
 pub(crate) use self::observer::UpstreamObserver;
 pub(crate) use self::progress::{InputProgress, WriterOrder};

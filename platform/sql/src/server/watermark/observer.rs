@@ -87,14 +87,6 @@ impl UpstreamObserver {
         &self.plans[part]
     }
 
-    /// Waits until [`UpstreamObserver::update_plans`] has a new statement to look at.
-    pub(crate) async fn statement_applied(&mut self) {
-        match self.metastore.changed().await {
-            Ok(()) => self.metastore.mark_changed(),
-            Err(_) => std::future::pending().await,
-        }
-    }
-
     /// Makes new plans if a statement has changed the queries upstream.
     pub(crate) async fn update_plans(&mut self) -> Result<(), Error> {
         if !self.metastore.has_changed().unwrap_or(false) {

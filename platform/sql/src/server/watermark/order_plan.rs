@@ -22,17 +22,30 @@ pub(crate) struct OrderPlan {
     pub idle_ms: i64,
     /// Whether a stage upstream [delays rows](PartTraits::delays_rows).
     pub reads_delayed_rows: bool,
-    /// Whether a join reads the query's result as a table, and so needs each version of its rows.
-    pub feeds_join: bool,
-    /// Whether a query downstream depends on the order of each key's rows in the result.
-    pub has_ordered_reader: bool,
+    /// Whether a stream looks up the query's result, also through other tables.
+    pub feeds_lookup: bool,
+    pub versions: VersionOrder,
     /// The plan for the left table of a join by a foreign key, which shares the tasks of this stage.
     pub subscribing: Option<Box<OrderPlan>>,
+}
+
+/// Whether a stage makes the versions of its query's table in the order of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum VersionOrder {
+    /// Its input has that order, a join needs it, or the query writes a stream.
+    #[default]
+    Kept,
+    /// It sorts its input, in case a join is created later.
+    SortedInAdvance,
+    /// It takes its input as it arrives.
+    Lost,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UpstreamStage {
     pub group: Str,
+    /// Whether it belongs to the reader's query.
+    pub is_own: bool,
     pub inputs: Vec<InputPlan>,
     /// The reader's inputs through which this stage's records arrive.
     pub feeds: BTreeSet<Str>,
@@ -45,6 +58,8 @@ pub(crate) struct UpstreamStage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InputPlan {
     pub topic: Str,
+    /// The topic by which users know it: for a repartition topic, that of a source whose rows it has.
+    pub source_topic: Str,
     /// The indexes of the stages that write it, in [`OrderPlan::upstream`].
     pub writers: Vec<usize>,
     pub order: InputOrder,
@@ -59,6 +74,9 @@ pub(crate) struct InputPlan {
     pub is_filtered: bool,
     /// Whether the time of its rows' source partition can make them late.
     pub validates_rows: bool,
+    /// Whether several tasks have copied a stream into it, so that only the rows of one source partition have the
+    /// order of their offsets.
+    pub has_copied_rows: bool,
     /// Whether it has a table's changes from several source partitions, in any order.
     pub merges_table: bool,
 }
@@ -91,9 +109,23 @@ pub(crate) enum TimeRole {
     Derived,
 }
 
+impl InputPlan {
+    /// Whether a reader of this many of its partitions has to [merge a table's changes](InputPlan::merges_table).
+    pub(crate) fn merges_partitions(&self, partitions: usize) -> bool {
+        self.merges_table && (self.is_derived || partitions > 1)
+    }
+}
+
 impl OrderPlan {
     pub(crate) fn input(&self, topic: &Str) -> Option<&InputPlan> {
         self.inputs.iter().find(|input| input.topic == *topic)
+    }
+
+    /// See [`InputPlan::source_topic`].
+    pub(crate) fn source_topic<'a>(&'a self, topic: &'a Str) -> &'a Str {
+        let subscribing = self.subscribing.as_ref().and_then(|plan| plan.input(topic));
+        let input = self.input(topic).or(subscribing);
+        input.map_or(topic, |input| &input.source_topic)
     }
 
     /// Whether it depends on the progress of other tasks, or on the ends of their topics.

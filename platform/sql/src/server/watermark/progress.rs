@@ -8,7 +8,8 @@ use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::GoneVersions;
+use super::order_plan::InputPlan;
+use crate::engine::{GoneVersions, InputRecord, copied_from, order_id};
 use crate::upgrade::PresentTimes;
 
 /// Distinguishes a stamped key from a plain one.
@@ -41,6 +42,22 @@ pub(crate) struct InputProgress {
     /// Whether the reorder buffer has the order that a join by a foreign key needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sorts_subscriptions: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ahead: Option<RowsAhead>,
+    /// The table that the query writes lacks versions before this time, or has them out of order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged_until_ms: Option<i64>,
+    /// Whether `merged_until_ms` is known.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tracks_versions: bool,
+}
+
+/// The times of a partition's last rows, which were ahead of the clock. Each counts once the clock has reached it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RowsAhead {
+    pub earliest_ms: i64,
+    pub last_ms: i64,
 }
 
 impl InputProgress {
@@ -105,10 +122,33 @@ pub(crate) struct OrderStamp {
 pub(crate) struct WriterOrder {
     /// The input partition whose order the record has.
     pub partition: i32,
+    /// See [`copied_from`].
+    pub copied_from: Option<i32>,
     pub stamp: Option<OrderStamp>,
 }
 
 impl WriterOrder {
+    /// The source partition of a record, and its writer's stamp.
+    pub(crate) fn of(record: &InputRecord, plan: &InputPlan) -> WriterOrder {
+        match record.key.as_deref().filter(|_| plan.is_repartition) {
+            Some(key) => WriterOrder::split(key).0,
+            None => WriterOrder {
+                partition: record.partition,
+                copied_from: copied_from(record).filter(|_| plan.is_derived),
+                stamp: None,
+            },
+        }
+    }
+
+    pub(crate) fn order_id(self) -> i32 {
+        order_id(self.partition, self.copied_from)
+    }
+
+    /// The partition whose order the rows of a stream's copy have; `None` if only their times order them.
+    pub(crate) fn source_partition(self) -> Option<i32> {
+        self.stamp.map(|_| self.copied_from.unwrap_or(self.partition))
+    }
+
     /// A reader keeps the records of one key in order. But those from different partitions have no order other than
     /// their times, so they get different keys.
     pub(crate) fn record_key(self, key: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -123,7 +163,7 @@ impl WriterOrder {
         }
         if let Some(key) = key {
             bytes.extend_from_slice(key);
-            bytes.extend_from_slice(&self.partition.to_be_bytes());
+            bytes.extend_from_slice(&self.order_id().to_be_bytes());
         }
         Some(bytes)
     }
@@ -132,7 +172,14 @@ impl WriterOrder {
     pub(crate) fn split(key: &[u8]) -> (WriterOrder, &[u8]) {
         let (stamp, key) = OrderStamp::split(key).map_or((None, key), |(stamp, key)| (Some(stamp), key));
         let partition = key.last_chunk().map_or(0, |bytes| i32::from_be_bytes(*bytes));
-        (WriterOrder { partition, stamp }, key)
+        (
+            WriterOrder {
+                partition,
+                copied_from: None,
+                stamp,
+            },
+            key,
+        )
     }
 }
 

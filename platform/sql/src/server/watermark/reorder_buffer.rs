@@ -85,6 +85,8 @@ pub(crate) struct ReorderBuffer {
     keys: BufferKeys,
     in_memory: BTreeMap<SortPosition, InputRecord>,
     memory_bytes: usize,
+    /// See [`ReorderBuffer::skip`].
+    skipped: Vec<(SortPosition, InputRecord)>,
     /// The number of chunks of each run, by the position of its first record.
     runs: BTreeMap<SortPosition, usize>,
     short_run: Option<SortPosition>,
@@ -145,6 +147,11 @@ impl ReorderBuffer {
         self.runs.len() >= LARGE_RUNS
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.first().is_none() && self.skipped.is_empty()
+    }
+
+    /// The time of the first record that is not skipped.
     pub(crate) fn earliest_ms(&self) -> Option<i64> {
         self.first().map(|first| first.time_ms)
     }
@@ -170,7 +177,7 @@ impl ReorderBuffer {
         self.count -= 1;
         self.has_changed = true;
         // The count may be too high, since a record that was pushed twice is kept once.
-        if self.in_memory.is_empty() && self.runs.is_empty() {
+        if self.is_empty() {
             self.count = 0;
             self.latest_ms = None;
         }
@@ -178,8 +185,34 @@ impl ReorderBuffer {
         Some((position, record))
     }
 
+    /// Lets the later records pass the first one, until [`ReorderBuffer::restore_skipped`] or the next commit.
+    pub(crate) fn skip(&mut self, state: &mut dyn StateStore) {
+        let Some(first) = self.first() else { return };
+        self.load_run(first, state);
+        if let Some((position, record)) = self.in_memory.pop_first() {
+            self.memory_bytes -= record.memory_bytes();
+            self.skipped.push((position, record));
+        }
+    }
+
+    pub(crate) fn has_skipped(&self) -> bool {
+        !self.skipped.is_empty()
+    }
+
+    pub(crate) fn restore_skipped(&mut self) {
+        for (position, record) in std::mem::take(&mut self.skipped) {
+            self.has_changed = true;
+            self.keep_in_memory(position, record);
+        }
+    }
+
     /// Moves the records from memory to the store. Call it before each commit.
     pub(crate) fn save(&mut self, state: &mut dyn StateStore) {
+        self.restore_skipped();
+        self.write_runs(state);
+    }
+
+    fn write_runs(&mut self, state: &mut dyn StateStore) {
         if !std::mem::take(&mut self.has_changed) {
             return;
         }
@@ -209,7 +242,7 @@ impl ReorderBuffer {
         state.put(self.keys.summary().to_vec(), summary);
     }
 
-    fn first(&self) -> Option<SortPosition> {
+    pub(crate) fn first(&self) -> Option<SortPosition> {
         let in_memory = self.in_memory.keys().next();
         in_memory
             .into_iter()
@@ -225,7 +258,7 @@ impl ReorderBuffer {
 
     fn bound_memory(&mut self, state: &mut dyn StateStore) {
         if self.memory_bytes > MEMORY_BYTES_MAX {
-            self.save(state);
+            self.write_runs(state);
         }
     }
 

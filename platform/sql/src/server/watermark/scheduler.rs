@@ -10,15 +10,15 @@ use std::sync::Arc;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 
-use super::input_state::{InputState, is_ahead_of_clock};
+use super::input_state::InputState;
 use super::latest_changes::LatestChanges;
-use super::order_plan::{InputOrder, OrderPlan, TimeRole};
+use super::order_plan::{InputOrder, OrderPlan, TimeRole, VersionOrder};
 use super::progress::{InputProgress, OrderStamp, ProgressSnapshot, WriterOrder};
 use super::relay::{InputId, ObservedInput, upstream_inputs};
 use super::reorder_buffer::{BufferKeys, ReorderBuffer};
 use super::sorter::InputSorter;
-use super::tracker::{WatermarkTracker, unknown_watermark};
-use crate::engine::{GoneVersions, RowOrigin, StateStore, Task, TaskResult, Watermark};
+use super::tracker::{AwaitedTopic, WatermarkTracker, unknown_watermark};
+use crate::engine::{GoneVersions, RowOrigin, StateStore, Task, TaskResult, Watermark, table_change};
 use crate::server::partition_group::{PartitionGroup, TimedRecord};
 
 /// The indexes of the sorters.
@@ -30,8 +30,8 @@ pub(crate) enum NextInput {
     Record(TimedRecord),
     /// Call [`Task::resume`].
     Resume,
-    /// Call [`Task::close_windows`].
-    CloseWindows,
+    /// Call [`Task::close_windows`] with this time.
+    CloseWindows(i64),
 }
 
 /// How soon a task needs to know the progress of the tasks upstream.
@@ -59,6 +59,8 @@ pub(crate) struct InputScheduler {
     is_watermark_new: bool,
     /// Whether the task has done anything since it last closed its windows.
     may_close: bool,
+    /// Without a watermark, rows close their own windows. This is a time that the partition has reached without a row.
+    reached_ms: Option<i64>,
     /// Whether it has done anything since the last request for a snapshot.
     has_news: bool,
     /// The record that the task has taken last, while it is not finished.
@@ -72,6 +74,10 @@ pub(crate) struct InputScheduler {
     holds_results: bool,
     /// By input topic, the rows that tables have lost there or upstream.
     gone: BTreeMap<Str, GoneVersions>,
+    /// See [`InputProgress::merged_until_ms`].
+    merged_until_ms: Option<i64>,
+    /// Whether the task has made versions without noting their order.
+    has_untracked_versions: bool,
     /// Whether the buffer may have subscriptions or responses in the order of their arrival, which no new record may overtake.
     has_unsorted_subscriptions: bool,
     now_ms: i64,
@@ -104,6 +110,13 @@ impl InputScheduler {
                 .map(|(input, progress)| InputState::new(input, *progress))
                 .collect(),
             gone: gone.collect(),
+            merged_until_ms: progress
+                .iter()
+                .filter_map(|(_, progress)| progress.merged_until_ms)
+                .max(),
+            has_untracked_versions: progress
+                .iter()
+                .any(|(_, progress)| progress.stream_time_ms.is_some() && !progress.tracks_versions),
             has_unsorted_subscriptions: progress.iter().any(|(_, progress)| is_unsorted(progress)),
             partition_group,
             plan: Arc::default(),
@@ -113,6 +126,7 @@ impl InputScheduler {
             watermark: Watermark::default(),
             is_watermark_new: true,
             may_close: false,
+            reached_ms: None,
             has_news: true,
             in_hand: None,
             is_unfinished: true,
@@ -144,6 +158,7 @@ impl InputScheduler {
         if std::mem::replace(&mut self.plan, Arc::clone(plan)) == *plan {
             return;
         }
+        let partitions = self.inputs.len();
         for input in &mut self.inputs {
             let (topic, _) = &input.topic_partition;
             let subscribing = plan
@@ -152,6 +167,7 @@ impl InputScheduler {
                 .and_then(|subscribing| subscribing.input(topic));
             input.subscribes = subscribing.is_some();
             input.plan = subscribing.or(plan.input(topic)).cloned().unwrap_or_default();
+            input.plan.merges_table = input.plan.merges_partitions(partitions);
         }
         for (stage, sorter) in self.sorters.iter_mut().enumerate() {
             let members =
@@ -169,12 +185,33 @@ impl InputScheduler {
             false => Watermark::default(),
         };
         self.is_watermark_new = true;
-        self.has_news = true;
+        self.on_time_reached();
         self.writer_order = self.order_of_tables(MAIN, self.task_partition(), i64::MIN);
+        if std::mem::take(&mut self.has_untracked_versions) && plan.versions == VersionOrder::SortedInAdvance
+        {
+            self.merged_until_ms = self.merged_until_ms.max(self.stage_ms(MAIN));
+        }
     }
 
     pub(crate) fn set_clock(&mut self, now_ms: i64) {
         self.now_ms = now_ms;
+        let moved = self.inputs.iter_mut().map(|input| input.set_clock(now_ms));
+        if moved.filter(|has_moved| *has_moved).count() > 0 {
+            self.on_time_reached();
+        }
+    }
+
+    /// When the clock reaches a row that has been ahead of it.
+    pub(crate) fn clock_due_ms(&self) -> Option<i64> {
+        self.inputs
+            .iter()
+            .filter_map(|input| Some(input.ahead?.earliest_ms))
+            .min()
+    }
+
+    /// Notes that the record cache has left out versions of the query's table up to this time.
+    pub(crate) fn on_merged(&mut self, time_ms: i64) {
+        self.merged_until_ms = self.merged_until_ms.max(Some(time_ms.min(self.now_ms)));
     }
 
     /// Whether any of its records go through a reorder buffer.
@@ -185,6 +222,7 @@ impl InputScheduler {
     /// Whether [`InputScheduler::next`] has work for a task that has finished its output.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_watermark_new
+            || self.reached_ms.is_some()
             || self.may_close && self.watermark.is_limited()
             || [SUBSCRIBING, MAIN].iter().any(|stage| self.has_record(*stage))
     }
@@ -216,10 +254,15 @@ impl InputScheduler {
             if self.is_watermark_new {
                 continue;
             }
-            if std::mem::take(&mut self.may_close) && self.watermark.is_limited() {
+            let may_close = std::mem::take(&mut self.may_close) && self.watermark.is_limited();
+            if let Some(time_ms) = self
+                .reached_ms
+                .take()
+                .or(may_close.then_some(self.watermark.time_ms))
+            {
                 // The rows that this releases have no origin.
                 task.set_origin(UNKNOWN_ORIGIN);
-                return Some(NextInput::CloseWindows);
+                return Some(NextInput::CloseWindows(time_ms));
             }
             if !has_moved {
                 return None;
@@ -237,18 +280,15 @@ impl InputScheduler {
             let partition = if self.plan.traits.has_state {
                 self.task_partition()
             } else {
-                timed.record.partition
+                input.writer_order(&timed.record).order_id()
             };
             self.order_of_tables(usize::from(input.subscribes), partition, timed.time_ms)
         } else {
             let origin = self.in_hand.map_or(UNKNOWN_ORIGIN, |record| record.origin);
-            let time_ms = if input.plan.is_repartition {
-                Some(origin.time_ms)
-            } else {
-                input.time_ms
-            };
+            let time_ms = input.source_ms(origin);
             WriterOrder {
                 partition: origin.partition.unwrap_or(timed.record.partition),
+                copied_from: origin.copied_from,
                 stamp: origin.partition.map(|_| OrderStamp {
                     time_ms: time_ms.unwrap_or(i64::MIN),
                     is_ahead: false,
@@ -308,7 +348,7 @@ impl InputScheduler {
         self.has_news = false;
         for stage in [MAIN, SUBSCRIBING] {
             if self.stage_sorts(stage) {
-                self.sorters[stage].begin_round(&self.partition_group);
+                self.sorters[stage].begin_round(&self.partition_group, self.now_ms);
             }
         }
     }
@@ -324,7 +364,9 @@ impl InputScheduler {
         }
         let upstream = upstream_inputs(&plan.upstream, snapshot);
         for input in &upstream {
-            if let Some((gone, at)) = input.progress.gone.zip(input.id.stage) {
+            let merged = input.progress.merged_until_ms.map(GoneVersions::merged_until);
+            let gone = merged.map(|merged| merged.merge(input.progress.gone));
+            if let Some((gone, at)) = gone.or(input.progress.gone).zip(input.id.stage) {
                 plan.upstream[at]
                     .feeds
                     .iter()
@@ -377,6 +419,9 @@ impl InputScheduler {
             .iter_mut()
             .for_each(|sorter| sorter.buffer.save(state));
         self.latest_changes.sweep(self.now_ms, state);
+        if self.plan.versions == VersionOrder::Lost {
+            self.merged_until_ms = self.merged_until_ms.max(self.stage_ms(MAIN));
+        }
         if !task.is_unfinished() {
             self.finish_record();
             self.update_processed();
@@ -390,17 +435,21 @@ impl InputScheduler {
         let sorts = self.stage_sorts(stage);
         let position = self.partition_group.next_offset(at).unwrap_or(input.processed);
         let stream_time_ms = input.time_ms.max(self.stage_ms(stage).filter(|_| sorts));
-        let is_present = stream_time_ms.is_some_and(|time_ms| !is_ahead_of_clock(time_ms, self.now_ms));
         InputProgress {
             processed: input.processed.min(position),
             position,
             latest_ms: input.latest_ms,
             stream_time_ms,
-            is_ordered: is_present && (sorts || !input.plan.is_derived) && !self.plan.reads_delayed_rows,
+            is_ordered: stream_time_ms.is_some()
+                && (sorts || !input.plan.is_derived)
+                && !self.plan.reads_delayed_rows,
             held_ms: self.held_ms,
             limit_ms: (input.time_ms < stream_time_ms).then(|| input.time_ms.unwrap_or(i64::MIN)),
             gone: input.gone,
             sorts_subscriptions: self.joins_by_foreign_key() && !self.has_unsorted_subscriptions,
+            ahead: input.ahead,
+            merged_until_ms: self.merged_until_ms,
+            tracks_versions: stream_time_ms.is_some(),
         }
     }
 
@@ -410,9 +459,13 @@ impl InputScheduler {
         time_ms.or(self.stage_ms(MAIN)).filter(|time_ms| *time_ms >= 0)
     }
 
-    /// The input topic on whose account records or finished windows wait.
-    pub(crate) fn waits_for(&self) -> Option<&Str> {
-        self.records_wait_for().or(self.windows_wait_for())
+    /// The source on whose account records or finished windows wait.
+    pub(crate) fn waits_for(&self) -> Option<AwaitedTopic<'_>> {
+        let awaited = self.records_wait_for().map(|topic| AwaitedTopic {
+            topic: self.plan.source_topic(topic),
+            partition: None,
+        });
+        awaited.or(self.windows_wait_for())
     }
 
     /// Whether they wait, and only a broker or another query can end that.
@@ -436,10 +489,21 @@ impl InputScheduler {
         }
     }
 
-    fn windows_wait_for(&self) -> Option<&Str> {
+    fn windows_wait_for(&self) -> Option<AwaitedTopic<'_>> {
         self.tracker
             .holds_back(&self.watermark)
             .filter(|_| self.held_ms.is_some())
+    }
+
+    /// Lets windows close after a partition's time has moved without a row.
+    fn on_time_reached(&mut self) {
+        self.has_news = true;
+        let sources = self
+            .inputs
+            .iter()
+            .filter(|input| input.plan.role == TimeRole::Source);
+        let time_ms = sources.filter_map(|input| input.time_ms).max();
+        self.reached_ms = time_ms.filter(|_| self.plan.needs_watermark && !self.watermark.is_limited());
     }
 
     fn joins_by_foreign_key(&self) -> bool {
@@ -494,6 +558,7 @@ impl InputScheduler {
         };
         WriterOrder {
             partition,
+            copied_from: None,
             stamp: (is_ordered && !self.plan.traits.joins_streams).then_some(stamp),
         }
     }
@@ -522,9 +587,12 @@ impl InputScheduler {
         if !self.has_record(stage) {
             return None;
         }
-        match self.sorters[stage].is_empty() {
-            true => self.partition_group.pop_from(self.sorters[stage].members[0]),
-            false => self.sorters[stage].pop(&mut self.inputs, state),
+        if self.stage_sorts(stage) {
+            self.sorters[stage].pop(&mut self.inputs, state)
+        } else if self.sorters[stage].is_empty() {
+            self.partition_group.pop_from(self.sorters[stage].members[0])
+        } else {
+            self.sorters[stage].pop_first(&mut self.inputs, state)
         }
     }
 
@@ -533,7 +601,7 @@ impl InputScheduler {
         let input = &self.inputs[timed.input];
         let origin = match self.plan.traits.joins_streams {
             true => UNKNOWN_ORIGIN,
-            false => input.origin_of(&timed.record),
+            false => input.origin_of(&timed.record, self.sorts()),
         };
         task.set_origin(origin);
         self.in_hand = Some(RecordInHand {
@@ -544,10 +612,15 @@ impl InputScheduler {
         self.is_unfinished = true;
         self.may_close = true;
         self.has_news = true;
-        !input.plan.merges_table
-            || self
-                .latest_changes
-                .admit(&timed.record, input, self.now_ms, state)
+        let change = input
+            .plan
+            .merges_table
+            .then(|| table_change(&timed.record, input.plan.is_repartition, timed.time_ms));
+        change.flatten().is_none_or(|change| {
+            let order = input.writer_order(&timed.record);
+            self.latest_changes
+                .admit(&change, order, input.plan.order, self.now_ms, state)
+        })
     }
 
     /// Notes that the task has written all output of the record in hand.
@@ -623,4 +696,6 @@ const UNKNOWN_ORIGIN: RowOrigin = RowOrigin {
     partition: None,
     time_ms: i64::MIN,
     is_exempt: true,
+    copied_from: None,
+    sorted: None,
 };

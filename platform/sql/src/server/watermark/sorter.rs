@@ -6,6 +6,10 @@
 //! 4. It releases the records up to the target, and earlier ones as soon as the slowest task has passed them.
 //!
 //! So no record waits for a partition that is read to its end.
+//!
+//! A round proves nothing about the rows that are produced after it has begun, so it releases none beyond the clock of that
+//! moment. Records from the future would thus wait for ever. Instead, the next round releases them *early*, after all records
+//! that had arrived when the first one ended. It skips those that have arrived since and are still too new.
 
 use klamm_protocol::Str;
 
@@ -22,10 +26,14 @@ pub(crate) struct InputSorter {
     /// The indexes of the stage's partitions in the task.
     pub members: Vec<usize>,
     round: Option<Round>,
+    /// The last round, if it has left records from the future.
+    unfinished: Option<Round>,
 }
 
 struct Round {
     target_ms: i64,
+    /// The clock when it began.
+    clock_ms: i64,
     relay: Relay,
     /// One for each member.
     inputs: Vec<RoundInput>,
@@ -37,7 +45,26 @@ struct Round {
 struct RoundInput {
     /// The records before this offset were in the buffer when the round began, or had left it.
     covered: i64,
+    /// The same, at the round's last look.
+    arrived: i64,
     hop: Hop<i64>,
+}
+
+impl Round {
+    /// Whether all records up to the target have arrived, as far as they were produced when it began.
+    fn is_complete(&self) -> bool {
+        self.limit_ms == self.target_ms
+    }
+
+    fn releases(&self, time_ms: i64) -> bool {
+        time_ms <= self.limit_ms.min(self.clock_ms)
+    }
+
+    fn mark_processed(&self, members: &[usize], inputs: &mut [InputState]) {
+        for (own, at) in self.inputs.iter().zip(members) {
+            inputs[*at].processed = inputs[*at].processed.max(own.covered);
+        }
+    }
 }
 
 impl InputSorter {
@@ -46,6 +73,7 @@ impl InputSorter {
             buffer: ReorderBuffer::new(keys),
             members: Vec::new(),
             round: None,
+            unfinished: None,
         }
     }
 
@@ -53,10 +81,12 @@ impl InputSorter {
     pub(crate) fn restart(&mut self, members: Vec<usize>) {
         self.members = members;
         self.round = None;
+        self.unfinished = None;
+        self.buffer.restore_skipped();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.buffer.earliest_ms().is_none()
+        self.buffer.is_empty()
     }
 
     /// Whether it has records, and no round for them.
@@ -64,10 +94,10 @@ impl InputSorter {
         self.round.is_none() && !self.is_empty()
     }
 
-    /// Whether the buffer's first record may leave.
+    /// Whether [`InputSorter::pop`] has a record to release, or a round to end.
     pub(crate) fn is_ready(&self) -> bool {
-        let both = self.round.as_ref().zip(self.buffer.earliest_ms());
-        both.is_some_and(|(round, earliest_ms)| earliest_ms <= round.limit_ms)
+        let Some(round) = &self.round else { return false };
+        round.is_complete() || self.buffer.earliest_ms().is_some_and(|ms| round.releases(ms))
     }
 
     /// The topic on whose account the records wait.
@@ -104,16 +134,18 @@ impl InputSorter {
     }
 
     /// Begins a round if it needs one. The round may only get snapshots that are requested afterwards.
-    pub(crate) fn begin_round(&mut self, partitions: &PartitionGroup) {
+    pub(crate) fn begin_round(&mut self, partitions: &PartitionGroup, now_ms: i64) {
         let Some(target_ms) = self.buffer.latest_ms().filter(|_| self.needs_round()) else {
             return;
         };
         let input = |at: &usize| RoundInput {
             covered: partitions.next_offset(*at).unwrap_or(0),
+            arrived: 0,
             hop: Hop::default(),
         };
         self.round = Some(Round {
             target_ms,
+            clock_ms: now_ms,
             relay: Relay::default(),
             inputs: self.members.iter().map(input).collect(),
             limit_ms: i64::MIN,
@@ -167,8 +199,44 @@ impl InputSorter {
         self.update_limit(inputs, partitions);
     }
 
-    /// Takes the buffer's first record, whether it is ready or not.
+    /// Takes the next record that its round releases, or ends that round. Call it when the sorter is ready, and the task
+    /// has finished with the previous record.
     pub(crate) fn pop(
+        &mut self,
+        inputs: &mut [InputState],
+        state: &mut dyn StateStore,
+    ) -> Option<TimedRecord> {
+        let round = self.round.as_ref()?;
+        if self.buffer.earliest_ms().is_some_and(|ms| round.releases(ms)) {
+            return self.pop_first(inputs, state);
+        }
+        assert!(
+            round.is_complete(),
+            "only a complete round releases records early"
+        );
+        if let Some(earlier) = &self.unfinished {
+            while let Some(first) = self
+                .buffer
+                .first()
+                .filter(|first| first.time_ms <= earlier.target_ms)
+            {
+                let member = self.members.iter().position(|at| *at == first.input);
+                if member.is_none_or(|member| first.offset < earlier.inputs[member].arrived) {
+                    return self.pop_first(inputs, state);
+                }
+                self.buffer.skip(state);
+            }
+            earlier.mark_processed(&self.members, inputs);
+        }
+        self.buffer.restore_skipped();
+        self.unfinished = None;
+        self.end_round(inputs);
+        self.unfinished = self.round.take();
+        None
+    }
+
+    /// Takes the buffer's first record, whether a round releases it or not.
+    pub(crate) fn pop_first(
         &mut self,
         inputs: &mut [InputState],
         state: &mut dyn StateStore,
@@ -184,14 +252,16 @@ impl InputSorter {
 
     /// Ends the round if its records have left. Call it when the task has finished with the last of them.
     pub(crate) fn end_round(&mut self, inputs: &mut [InputState]) {
+        if self.buffer.has_skipped() {
+            return;
+        }
         let earliest_ms = self.buffer.earliest_ms();
         if let Some(round) = self
             .round
             .take_if(|round| earliest_ms.is_none_or(|ms| ms > round.target_ms))
         {
-            for (own, at) in round.inputs.iter().zip(&self.members) {
-                inputs[*at].processed = inputs[*at].processed.max(own.covered);
-            }
+            round.mark_processed(&self.members, inputs);
+            self.unfinished = None;
         }
     }
 
@@ -204,7 +274,15 @@ impl InputSorter {
             .is_some_and(|round| round.inputs[member].hop.is_waiting());
         match input.plan.is_derived {
             true => is_needed || !self.buffer.is_large(),
-            false => self.is_empty() || input.latest_ms <= self.buffer.earliest_ms(),
+            false => {
+                let earliest_ms = self.buffer.earliest_ms();
+                // The round may have released all that it can before it is complete.
+                let is_beyond_round = self
+                    .round
+                    .as_ref()
+                    .is_some_and(|round| Some(round.clock_ms) < earliest_ms);
+                self.is_empty() || input.latest_ms <= earliest_ms || is_needed && is_beyond_round
+            }
         }
     }
 
@@ -212,7 +290,8 @@ impl InputSorter {
         let Some(round) = &mut self.round else { return };
         round.limit_ms = round.target_ms;
         for (own, at) in round.inputs.iter_mut().zip(&self.members) {
-            own.hop.advance(partitions.next_offset(*at).unwrap_or(0));
+            own.arrived = partitions.next_offset(*at).unwrap_or(0);
+            own.hop.advance(own.arrived);
             // The unread records of a user's partition come no earlier than its latest one.
             let read_ms = inputs[*at].latest_ms.filter(|_| !inputs[*at].plan.is_derived);
             let complete_ms = own.hop.passed.max(before(read_ms));

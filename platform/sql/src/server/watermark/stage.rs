@@ -22,6 +22,14 @@ pub(crate) struct Stage {
     pub(super) result: Option<Str>,
     /// Whether that result is a stream.
     pub(super) writes_stream: bool,
+    /// Whether the query [only copies](Topology::copies_stream) a stream.
+    pub(super) copies_stream: bool,
+    /// Whether the query's result is a table.
+    pub(super) makes_table: bool,
+    /// Whether that table's versions are to be in order, even while no join reads them.
+    pub(super) sorts_in_advance: bool,
+    /// Whether it belongs to a client's query, which always has a store.
+    pub(super) is_transient: bool,
     /// Whether it is an INSERT INTO, whose topic may have other producers.
     pub(super) shares_result: bool,
     /// Whether its results take their time from a column.
@@ -66,6 +74,12 @@ impl Stage {
                 outputs: repartitions.chain(result.clone()).collect(),
                 traits: topology.traits(Some(part)),
                 writes_stream: result.is_some() && query.plan.kind == SourceKind::Stream,
+                copies_stream: topology.copies_stream(),
+                makes_table: query.plan.kind == SourceKind::Table,
+                // Streams hardly ever look up windows.
+                sorts_in_advance: query.plan.window.is_none()
+                    || query.settings.chosen_cache_bytes() == Some(0),
+                is_transient: false,
                 shares_result: result.is_some() && query.is_insert,
                 sets_time: result.is_some() && query.sink.timestamp.is_some(),
                 result,
@@ -109,6 +123,7 @@ impl Stage {
             inputs: by_topic((0..topology.inputs.len()).filter_map(input)),
             traits: topology.traits(None),
             idle_ms: settings.upload_allowance_ms(),
+            is_transient: true,
             ..Stage::default()
         }
     }

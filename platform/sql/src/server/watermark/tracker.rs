@@ -12,19 +12,38 @@ use klamm_protocol::Str;
 use super::order_plan::{OrderPlan, TimeRole};
 use super::relay::{Hop, InputId, ObservedInput, Relay};
 use crate::engine::Watermark;
+use crate::settings::DAY_MS;
+
+/// For how long a join of streams keeps its rows for an idle partition. Brokers keep records as long by default.
+const IDLE_RETENTION_MS: i64 = 7 * DAY_MS;
 
 #[derive(Default)]
 pub(crate) struct WatermarkTracker {
     sources: BTreeMap<InputId, SourceClock>,
     relay: Relay,
+    /// Carries [`Watermark::expiry_ms`].
+    expiry_relay: Relay,
     /// One for each of the task's own partitions.
     own: Vec<Hop<Watermark>>,
     /// The greatest time of any stream, among the rows that pass the query's WHERE.
     leading_ms: Option<i64>,
-    /// The task's input on whose account the watermark is behind that time.
-    slowest_topic: Option<Str>,
+    /// The source on whose account the watermark is behind that time.
+    slowest: Option<AwaitedSource>,
     /// Whether a task upstream has input left.
     has_backlog: bool,
+}
+
+/// A source of the query, for which records or windows wait.
+#[derive(Clone, Copy)]
+pub(crate) struct AwaitedTopic<'a> {
+    pub topic: &'a Str,
+    /// The partition whose time is behind the others, if it is one of this topic.
+    pub partition: Option<i32>,
+}
+
+struct AwaitedSource {
+    topic: Str,
+    partition: Option<i32>,
 }
 
 struct SourceClock {
@@ -45,17 +64,13 @@ impl SourceClock {
     fn silence_ms(&self) -> i64 {
         self.check.passed.at_ms.saturating_sub(self.moved_at_ms)
     }
-
-    /// How far the clock of its producer was ahead when its time last moved.
-    fn lead_ms(&self) -> Option<i64> {
-        Some(self.time_ms?.saturating_sub(self.moved_at_ms).max(0))
-    }
 }
 
 /// The watermark of a task that knows nothing about its sources yet.
 pub(crate) fn unknown_watermark(plan: &OrderPlan) -> Watermark {
     Watermark {
         time_ms: i64::MIN,
+        expiry_ms: i64::MIN,
         partitions_ms: plan.keyed_source.as_ref().map(|_| Arc::default()),
         expects_delayed_rows: plan.reads_delayed_rows,
     }
@@ -72,35 +87,13 @@ impl WatermarkTracker {
         now_ms: i64,
     ) {
         let time_ms = self.least_source_ms(plan, inputs, checked_at_ms, now_ms);
-        // A TIMESTAMP column on the way makes a result a source, whose time counts only once its writers have caught up.
-        let awaits_all = inputs
-            .iter()
-            .any(|input| input.plan.role == TimeRole::Source && input.plan.is_derived);
-        let sources = &self.sources;
-        self.relay.carry(time_ms, inputs, |input, hop, offered_ms| {
-            let source = sources.get(&input.id);
-            hop.offer(offered_ms, input.end, input.progress.processed);
-            // The time stems from the progress of the sources, so their tasks have passed it already.
-            let passed_ms = if source.is_some() && !awaits_all {
-                offered_ms
-            } else {
-                hop.passed
-            };
-            let Some(held_ms) = input
-                .progress
-                .held_ms
-                .filter(|_| input.plan.role != TimeRole::None)
-            else {
-                return passed_ms;
-            };
-            // A task that reads its sources in place knows no others, and holds its rows for as long as they are idle.
-            let is_stuck = source.is_some_and(|source| source.silence_ms() / 2 >= plan.idle_ms);
-            let delay_ms = input
-                .id
-                .stage
-                .filter(|_| is_stuck)
-                .map_or(i64::MAX, |at| plan.upstream[at].delay_ms);
-            passed_ms.min(held_ms.max(passed_ms.saturating_sub(delay_ms)))
+        carry(&mut self.relay, time_ms, plan, inputs, &self.sources);
+        let expiry_ms = plan.traits.joins_streams.then(|| {
+            let slowest_ms = self.sources.values().map(|source| source.time_ms).min().flatten();
+            let oldest_ms = time_ms.saturating_sub(IDLE_RETENTION_MS);
+            let expiry_ms = slowest_ms.unwrap_or(i64::MIN).clamp(oldest_ms, time_ms);
+            carry(&mut self.expiry_relay, expiry_ms, plan, inputs, &self.sources);
+            expiry_ms
         });
         let partitions_ms = plan
             .keyed_source
@@ -112,6 +105,7 @@ impl WatermarkTracker {
         for (hop, input) in self.own.iter_mut().zip(own) {
             let watermark = Watermark {
                 time_ms: self.relay.offered_ms(input.plan, time_ms),
+                expiry_ms: expiry_ms.map_or(i64::MAX, |ms| self.expiry_relay.offered_ms(input.plan, ms)),
                 partitions_ms: partitions_ms.clone(),
                 expects_delayed_rows: plan.reads_delayed_rows,
             };
@@ -130,15 +124,21 @@ impl WatermarkTracker {
         let passed = self.own.iter().map(|hop| &hop.passed);
         Some(Watermark {
             time_ms: passed.clone().map(|watermark| watermark.time_ms).min()?,
+            expiry_ms: passed.clone().map(|watermark| watermark.expiry_ms).min()?,
             ..passed.min_by_key(|watermark| &watermark.partitions_ms)?.clone()
         })
     }
 
-    /// The input on whose account a watermark is behind the leading source.
-    pub(crate) fn holds_back(&self, watermark: &Watermark) -> Option<&Str> {
-        self.slowest_topic
+    /// The source on whose account a watermark is behind the leading one.
+    pub(crate) fn holds_back(&self, watermark: &Watermark) -> Option<AwaitedTopic<'_>> {
+        let slowest = self
+            .slowest
             .as_ref()
-            .filter(|_| Some(watermark.time_ms) < self.leading_ms)
+            .filter(|_| Some(watermark.time_ms) < self.leading_ms)?;
+        Some(AwaitedTopic {
+            topic: &slowest.topic,
+            partition: slowest.partition,
+        })
     }
 
     pub(crate) fn has_backlog(&self) -> bool {
@@ -185,26 +185,76 @@ impl WatermarkTracker {
             }
             source.check.offer(check, input.end, input.progress.processed);
         }
-        let least_lead_ms = self.sources.values().filter_map(SourceClock::lead_ms).min();
         let reached_ms = |input: &&ObservedInput<'_>| {
             let source = &self.sources[&input.id];
             if source.silence_ms() < plan.idle_ms {
                 return source.time_ms;
             }
-            // No partition gets another's future, nor the time of rows that its producer may still be sending.
-            let lead_ms = source.lead_ms().or(least_lead_ms).unwrap_or(0);
+            // No partition gets the time of rows that its producer may still be sending.
             let Check { at_ms, leading_ms } = source.check.passed;
-            let uploaded_ms = at_ms.saturating_add(lead_ms).saturating_sub(plan.idle_ms);
+            let uploaded_ms = at_ms.saturating_sub(plan.idle_ms);
             source.time_ms.max(leading_ms.min(Some(uploaded_ms)))
         };
         let slowest = sources().min_by_key(reached_ms);
         let time_ms = slowest.as_ref().and_then(reached_ms);
-        self.slowest_topic = slowest.and_then(|input| match input.id.stage {
-            Some(at) => plan.upstream[at].feeds.first().cloned(),
-            None => Some(input.id.topic.clone()),
+        self.slowest = slowest.and_then(|input| {
+            // The query's owner may have no right to know the topics of other queries.
+            let own = match input.id.stage {
+                Some(at) => plan.upstream[at].feeds.first()?,
+                None => &input.id.topic,
+            };
+            let is_own_source = input.id.stage.is_none_or(|at| plan.upstream[at].is_own);
+            Some(AwaitedSource {
+                topic: if is_own_source {
+                    &input.id.topic
+                } else {
+                    plan.source_topic(own)
+                }
+                .clone(),
+                partition: is_own_source.then_some(input.id.partition),
+            })
         });
         time_ms.min(self.leading_ms).unwrap_or(i64::MIN)
     }
+}
+
+/// Moves a time of the sources on through the stages upstream, as far as they have written its rows.
+fn carry(
+    relay: &mut Relay,
+    time_ms: i64,
+    plan: &OrderPlan,
+    inputs: &[ObservedInput<'_>],
+    sources: &BTreeMap<InputId, SourceClock>,
+) {
+    // A TIMESTAMP column on the way makes a result a source, whose time counts only once its writers have caught up.
+    let awaits_all = inputs
+        .iter()
+        .any(|input| input.plan.role == TimeRole::Source && input.plan.is_derived);
+    relay.carry(time_ms, inputs, |input, hop, offered_ms| {
+        let source = sources.get(&input.id);
+        hop.offer(offered_ms, input.end, input.progress.processed);
+        // The time stems from the progress of the sources, so their tasks have passed it already.
+        let passed_ms = if source.is_some() && !awaits_all {
+            offered_ms
+        } else {
+            hop.passed
+        };
+        let Some(held_ms) = input
+            .progress
+            .held_ms
+            .filter(|_| input.plan.role != TimeRole::None)
+        else {
+            return passed_ms;
+        };
+        // A task that reads its sources in place knows no others, and holds its rows for as long as they are idle.
+        let is_stuck = source.is_some_and(|source| source.silence_ms() / 2 >= plan.idle_ms);
+        let delay_ms = input
+            .id
+            .stage
+            .filter(|_| is_stuck)
+            .map_or(i64::MAX, |at| plan.upstream[at].delay_ms);
+        passed_ms.min(held_ms.max(passed_ms.saturating_sub(delay_ms)))
+    });
 }
 
 /// The times of a topic's partitions, by their index, as the query itself has read them. A partition that it reads in

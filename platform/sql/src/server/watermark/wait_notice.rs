@@ -27,9 +27,11 @@ impl WaitReporter {
     }
 
     pub(crate) fn report(&mut self, id: &str, scheduler: &InputScheduler) {
-        let topic = self
-            .notice
-            .observe(scheduler.waits_for(), scheduler.watermark_ms(), Instant::now());
+        let topic = self.notice.observe(
+            scheduler.waits_for().map(|awaited| awaited.topic),
+            scheduler.watermark_ms(),
+            Instant::now(),
+        );
         let message = topic.map(|topic| {
             format!(
                 "The push query {id} waits for {topic}: a query that writes this topic is paused, has failed or is \

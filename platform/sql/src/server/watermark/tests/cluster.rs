@@ -17,13 +17,14 @@ use super::super::dataflow::Dataflow;
 use super::super::order_plan::OrderPlan;
 use super::super::progress::ProgressSnapshot;
 use super::super::scheduler::SnapshotNeed;
-use super::super::{InputProgress, InputScheduler, NextInput, Stage};
+use super::super::{InputProgress, InputScheduler, NextInput, Stage, TableReadOrder};
 use crate::engine::{
-    DecodedRecord, InputOrigin, MemoryStore, OutputRecord, RecordErrorKind, SinkWriter, Task, TaskOutput,
-    TaskResult, Topology,
+    DecodedRecord, InputOrigin, MemoryStore, OutputRecord, RecordCache, RecordErrorKind, SinkWriter,
+    StreamCopy, Task, TaskOutput, TaskResult, Topology, table_change,
 };
 use crate::language;
 use crate::metastore::{CommandFacts, Metastore, PersistentQuery};
+use crate::plan::{PlanNode, SourceNode};
 use crate::server::event_time::RecordTime;
 use crate::server::names::{group_id, repartition_topic};
 use crate::server::partition_group::PartitionGroup;
@@ -68,6 +69,7 @@ struct Running {
     /// The next offset to fetch from each partition.
     positions: Vec<i64>,
     snapshot: Option<ProgressSnapshot>,
+    cache: RecordCache,
     written: Vec<ConsumedRecord>,
     faults: Vec<RecordErrorKind>,
 }
@@ -102,7 +104,12 @@ impl SimCluster {
                 self.start(&self.metastore.queries[&id].clone());
             }
         }
-        for task in &mut self.tasks {
+        for at in 0..self.tasks.len() {
+            // A worker changes its plan between transactions.
+            if self.tasks[at].running.is_some() {
+                self.commit(at);
+            }
+            let task = &mut self.tasks[at];
             let dataflow = Dataflow::new(&Stage::of_query(&task.query), &self.metastore);
             let partitions = dataflow
                 .topics()
@@ -161,6 +168,47 @@ impl SimCluster {
         logs.flat_map(|(_, log)| log)
     }
 
+    /// The rows that a pull query finds in a table without a TIMESTAMP column, if its copy gets the partitions in any order.
+    pub(crate) fn pull(&self, table: &str, rng: &mut SeededRng) -> Vec<&ConsumedRecord> {
+        let source = self.metastore.source(table).unwrap().clone();
+        let mut unread = Vec::from_iter(
+            self.logs
+                .iter()
+                .filter(|((topic, _), _)| **topic == *source.topic)
+                .map(|(_, log)| &log[..]),
+        );
+        let topology = Topology::new(&PlanNode::Read(Box::new(SourceNode { source })));
+        let dataflow = Dataflow::new(
+            &[Stage::of_push_query(&topology, &Settings::default())],
+            &self.metastore,
+        );
+        let partitions = dataflow
+            .topics()
+            .into_iter()
+            .map(|topic| (topic, self.partitions));
+        let plan = dataflow.order_plan(0, &partitions.collect());
+        let mut order = TableReadOrder::new(&plan.inputs[0], self.partitions as usize);
+        let mut state = MemoryStore::default();
+        let mut rows = BTreeMap::new();
+        while !unread.is_empty() {
+            let at = rng.below(unread.len() as i64) as usize;
+            let Some(consumed) = unread[at].split_off_first() else {
+                unread.remove(at);
+                continue;
+            };
+            let mut partition_group = PartitionGroup::new([(consumed.topic.clone(), consumed.partition)]);
+            let (_, record) = partition_group.push(consumed.clone()).unwrap();
+            let change = table_change(record, false, record.timestamp).unwrap();
+            if order
+                .as_mut()
+                .is_none_or(|order| order.admit(&change, record, self.clock_ms, &mut state))
+            {
+                rows.insert(change.key, consumed);
+            }
+        }
+        rows.into_values().collect()
+    }
+
     /// The errors of the queries whose results have one of these names.
     pub(crate) fn faults(&self, results: &[&str]) -> Vec<RecordErrorKind> {
         let tasks = self
@@ -184,7 +232,7 @@ impl SimCluster {
 
     /// Lets random tasks take random steps. With faults, they also crash, pause and resume.
     pub(crate) fn stumble(&mut self, steps: i64, has_faults: bool, rng: &mut SeededRng) {
-        for _ in 0..steps {
+        for _ in 0..if self.tasks.is_empty() { 0 } else { steps } {
             let at = rng.below(self.tasks.len() as i64) as usize;
             let amount = [1, 3, 1000][rng.below(3) as usize];
             match rng.below(100) {
@@ -203,7 +251,8 @@ impl SimCluster {
     /// Runs all tasks, until none has written or read anything for a while.
     pub(crate) fn catch_up(&mut self) {
         let mut quiet_rounds = 0;
-        while quiet_rounds < 3 {
+        // A row that is ahead of the clock needs two snapshots, and each takes two rounds.
+        while quiet_rounds < 5 {
             let offsets = |cluster: &SimCluster| {
                 Vec::from_iter(cluster.tasks.iter().map(|task| task.committed.offsets.clone()))
             };
@@ -247,7 +296,7 @@ impl SimCluster {
                     source.is_some_and(|source| source.timestamp.is_some()) && record.value.is_none();
                 let time = RecordTime {
                     time_ms: topology.event_time(*input, record, DecodedRecord::default()),
-                    keeps_order: source.is_some() && (topology.inputs[*input].is_table || is_merged),
+                    keeps_order: source.is_some() && topology.inputs[*input].is_table || is_merged,
                     lacks_column,
                 };
                 time.apply(partition_group, at, self.clock_ms);
@@ -310,13 +359,15 @@ impl SimCluster {
             } = sim.running.as_mut().unwrap();
             // A worker goes by this, so it must not hide any work.
             let has_work = task.is_unfinished() || scheduler.is_ready();
-            let result = match scheduler
+            let mut result = match scheduler
                 .next(task, state)
                 .filter(|_| has_work || panic!("work without readiness"))
             {
                 None => return,
                 Some(NextInput::Resume) => task.resume(self.clock_ms, state),
-                Some(NextInput::CloseWindows) => task.close_windows(sim.part, self.clock_ms, state),
+                Some(NextInput::CloseWindows(time_ms)) => {
+                    task.close_windows(sim.part, time_ms, self.clock_ms, state)
+                }
                 Some(NextInput::Record(timed)) => {
                     let (_, input) = sim.inputs[timed.input];
                     let result = task.process(
@@ -330,14 +381,27 @@ impl SimCluster {
                     result
                 }
             };
+            if !sim.plan.feeds_lookup {
+                sim.running.as_mut().unwrap().cache.absorb(&mut result.outputs);
+            }
             sim.write(result, self.partitions);
         }
     }
 
     fn commit(&mut self, at: usize) {
         let sim = &mut self.tasks[at];
-        sim.running(self.clock_ms);
+        let outputs = sim.running(self.clock_ms).cache.flush();
+        sim.write(
+            TaskResult {
+                outputs,
+                ..TaskResult::default()
+            },
+            self.partitions,
+        );
         let running = sim.running.as_mut().unwrap();
+        if let Some(time_ms) = running.cache.take_merged_until_ms() {
+            running.scheduler.on_merged(time_ms);
+        }
         running.task.prepare_commit(&mut running.state);
         running
             .scheduler
@@ -376,6 +440,8 @@ impl SimTask {
                 state,
                 positions: self.inputs.iter().map(|(input, _)| position(input)).collect(),
                 snapshot: None,
+                cache: RecordCache::new(self.query.plan.cache_bytes(&self.query.settings))
+                    .with_merging(self.query.cache_merging()),
                 written: Vec::new(),
                 faults: Vec::new(),
             }
@@ -407,11 +473,15 @@ impl SimTask {
             running.written.push(match output {
                 TaskOutput::Row(event) => {
                     let written = SinkWriter::new(sink).write(event).unwrap();
-                    record(
-                        sink.topic.as_str().into(),
-                        written,
-                        sink.window.map_or(0, |window| window.key_bytes()),
-                    )
+                    let window_bytes = sink.window.map_or(0, |window| window.key_bytes());
+                    let mut record = record(sink.topic.as_str().into(), written, window_bytes);
+                    let copy = StreamCopy::of(&self.topology, partitions, partitions);
+                    if let Some((mut copy, source)) =
+                        copy.zip(running.scheduler.writer_order().source_partition())
+                    {
+                        record.headers = copy.headers(&[], source, Some(record.partition)).to_vec();
+                    }
+                    record
                 }
                 TaskOutput::Repartition {
                     repartition,

@@ -30,14 +30,16 @@ fn counts(timestamp: i64, partitions_ms: &[i64], state: &mut MemoryStore) -> boo
     let mut task = Task::new(topology, 1, state);
     task.set_watermark(Watermark {
         time_ms: 9000,
+        expiry_ms: i64::MAX,
         partitions_ms: Some(partitions_ms.into()),
         expects_delayed_rows: false,
     });
-    task.close_windows(0, 0, state);
+    task.close_windows(0, 9000, 0, state);
     task.set_origin(RowOrigin {
         partition: Some(1),
         time_ms: 100,
         is_exempt: false,
+        ..RowOrigin::default()
     });
     let record = InputRecord {
         timestamp,
