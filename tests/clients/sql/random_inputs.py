@@ -17,8 +17,6 @@ TICKS = 70
 SECOND = 1000
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
-# Rows after this time only close the windows of the others.
-END_MS = 20 * MINUTE
 BURST_MS = 10 * SECOND
 FAR_FUTURE_MS = 73 * 365 * 24 * HOUR
 
@@ -151,6 +149,8 @@ class Schedule:
         self.body = self.ordinary_uploads()
         self.tail: list[Upload] = []
         self.last_ms = self.body[-1].due_ms
+        # Rows from this time on only close the windows of the others. They do so when the clock has reached them.
+        self.end_ms = self.last_ms + 10 * setup.unit_ms
         self.bursty: set[TopicPartition] = set()
         if setup.follows_clock:
             self.bursty = {self.place(topic, self.random.choice(KEYS)) for topic in ("a", self.random.choice(BURSTY_STREAMS))}
@@ -248,11 +248,12 @@ class Schedule:
         # The other keys keep the rows that the body has left. A join writes its results to the partitions of murmur2.
         first_keys = {murmur2(key.encode()) % self.setup.partitions: key for key in reversed(KEYS)}
         closing_keys = sorted({*KEYS[:3], *first_keys.values()})
-        records = [Record(self.place(table, key), key, key, 0, END_MS) for table in TABLES for key in closing_keys]
-        for number, minutes in enumerate([50, 53, 56]):
+        records = [Record(self.place(table, key), key, key, 0, self.end_ms) for table in TABLES for key in closing_keys]
+        for number, units in enumerate([80, 140, 200]):
+            time_ms = self.end_ms + units * self.setup.unit_ms
             for topic in STREAMS:
                 hash_of = self.hashes[topic][number % len(self.hashes[topic])]
                 records += [
-                    Record(TopicPartition(topic, hash_of(key.encode()) % self.setup.partitions), key, key, 0, minutes * MINUTE) for key in KEYS
+                    Record(TopicPartition(topic, hash_of(key.encode()) % self.setup.partitions), key, key, 0, time_ms) for key in KEYS
                 ]
         self.tail += [Upload(self.last_ms, [record]) for record in records]

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 import duckdb
-from random_inputs import END_MS, STREAMS, TABLES, Record, Setup, Trouble
+from random_inputs import STREAMS, TABLES, Record, Setup, Trouble
 
 OTHER = {"k": "g", "g": "k"}
 
@@ -54,9 +54,9 @@ class Answer:
     rows: Counter
 
 
-def batch_answers(relations: list[Relation], records: list[Record], start_ms: int) -> list[Answer]:
-    """Each relation has to follow its sources in `relations`."""
-    end_ms = start_ms + END_MS
+def batch_answers(relations: list[Relation], records: list[Record], start_ms: int, span_ms: int) -> list[Answer]:
+    """Each relation has to follow its sources in `relations`. The rows after `span_ms` only close windows."""
+    end_ms = start_ms + span_ms
     rows = [(record.to.topic, record.key, record.g, record.v, start_ms + record.time_ms) for record in records]
     values = ", ".join(map(repr, rows)).replace("None", "NULL")
     answers = []

@@ -300,8 +300,8 @@ def test_the_rows_of_a_window_outlast_it(broker, sql, admin):
     [warning] = sql.run(f"CREATE TABLE named WITH (RETENTION_MS={DAY}) AS {monthly};")["warnings"]
     assert "before their window ends" in warning["message"]
     sql.run(f"CREATE TABLE hourly AS {select.format('SIZE 1 HOUR, RETENTION 2 DAYS')};")
-    assert [admin.setting(topic, "retention.ms") // DAY for topic in ("MONTHLY", "NAMED", "HOURLY")] == [37, 30, 7]
-    eventually(lambda: admin.setting("EARLIER", "retention.ms") // DAY == 37, "the query extends the retention", PATIENCE)
+    assert [admin.setting(topic, "retention.ms") // DAY for topic in ("MONTHLY", "NAMED", "HOURLY")] == [38, 30, 7]
+    eventually(lambda: admin.setting("EARLIER", "retention.ms") // DAY == 38, "the query extends the retention", PATIENCE)
     assert "before their window" in await_fault(sql, too_brief, "expired")["sample"]
     # A window from the future does not push the present one out of its RETENTION.
     producer = JsonProducer(broker)

@@ -7,7 +7,6 @@ KLAMM_TROUBLES=A,B      these troubles of random_inputs.py in place of the seed'
 """
 
 import contextlib
-import itertools
 import os
 import random
 import time
@@ -27,7 +26,7 @@ from random_inputs import (
     Trouble,
     Upload,
 )
-from random_queries import Answer, QueryChains, Relation, Shape, batch_answers
+from random_queries import Answer, QueryChains, Relation, batch_answers
 from sql_cluster import PATIENCE, JsonProducer, SqlNode, TransactionalProducer
 
 import broker as brokers
@@ -129,18 +128,6 @@ class QueryRun:
         if self.setup.is_live and queries:
             eventually(lambda: any(node.explain(self.ids[queries[-1]])["tasks"] for node in self.nodes), "the queries run", PATIENCE)
 
-    @contextlib.contextmanager
-    def holding(self, queries: list[Relation]) -> Iterator[None]:
-        """Creates the queries, and lets them begin only after the block."""
-        self.create(queries)
-        self.sql.run("PAUSE ALL;")
-        for query, node in itertools.product(self.ids.values(), self.nodes):
-            eventually(lambda query=query, node=node: not node.explain(query)["tasks"], "the query pauses", PATIENCE)
-        yield
-        for query in self.sql.run("SHOW QUERIES;")["queries"]:
-            if query["queryType"] == "PERSISTENT" and query["id"] != self.ids.get(self.paused):
-                self.sql.run(f"RESUME {query['id']};")
-
     def command(self, verb: str) -> None:
         if self.paused in self.ids:
             self.sql.run(f"{verb} {self.ids[self.paused]};")
@@ -223,22 +210,17 @@ def test_each_record_counts_as_in_a_batch(seed):
             run.disturb(uploader, schedule.body)
         else:
             uploader = Uploader(broker, setup)
-            # A query writes every version of its table only once a join reads that table.
-            if any(source.statements and source.shape == Shape.TABLE for query in queries for source in query.sources):
-                with run.holding(queries):
-                    uploader.write(schedule.body)
-            else:
-                uploader.write(schedule.body)
-                run.create(queries)
+            uploader.write(schedule.body)
+            run.create(queries)
             run.disturb(uploader, [])
         print(f"the event time starts at {uploader.start_ms}")
         if setup.follows_clock and uploader.delay_ms_max + BURST_MS > UPLOAD_ALLOWANCE_MS:
             print(f"rows were uploaded {uploader.delay_ms_max:.0f} ms late, so a query may rightly have dropped some")
         if Trouble.TRANSACTIONS in setup.troubles:
-            answers = batch_answers(relations, schedule.committed(with_tail=False), uploader.start_ms)
+            answers = batch_answers(relations, schedule.committed(with_tail=False), uploader.start_ms, schedule.end_ms)
             run.await_answers([answer for answer in answers if not answer.relation.is_delayed()], "while transactions are open")
         uploader.write(schedule.tail)
-        run.await_answers(batch_answers(relations, schedule.committed(with_tail=True), uploader.start_ms), "at the end")
+        run.await_answers(batch_answers(relations, schedule.committed(with_tail=True), uploader.start_ms, schedule.end_ms), "at the end")
         logged = run.sql.rows("SELECT logger, message->recordProcessingError->errorMessage FROM ksql_processing_log")
         faults = [str(entry) for entry in logged if not (setup.leads_ms and "in the future" in str(entry))]
         assert not faults, "\n".join([str(setup), *faults[:10]])
