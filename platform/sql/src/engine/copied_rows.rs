@@ -27,9 +27,17 @@ pub(crate) fn copied_from(record: &InputRecord) -> Option<i32> {
     str::from_utf8(value.as_ref()?).ok()?.parse().ok()
 }
 
-/// A number that is equal for the rows that have the order of their offsets.
+/// A number that is equal for the rows that have the order of their offsets. It is the partition's own, unless they are copied.
 pub(crate) fn order_id(partition: i32, copied_from: Option<i32>) -> i32 {
-    let source = copied_from.map_or(0, |source| source.rem_euclid(PARTITIONS_MAX) + 1);
+    let source = match copied_from {
+        None => 0,
+        Some(source @ 0..PARTITIONS_MAX) => source + 1,
+        // The copy of a copy has such a number as its source. Two copies with up to 181 partitions stay apart.
+        Some(id) => {
+            let path = id.rem_euclid(PARTITIONS_MAX) * 181 + id.div_euclid(PARTITIONS_MAX);
+            PARTITIONS_MAX + 1 + path.rem_euclid(PARTITIONS_MAX - 1)
+        }
+    };
     partition.wrapping_add(source * PARTITIONS_MAX)
 }
 
@@ -90,5 +98,20 @@ impl StreamCopy {
         self.headers.clear();
         self.headers.extend(own.iter().chain([&*header]).cloned());
         &self.headers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_that_merges_the_partitions_of_a_copy_keeps_their_sources_apart() {
+        let sources = || (0..100).map(Some).chain([None]);
+        let first = (0..100).flat_map(|partition| sources().map(move |source| order_id(partition, source)));
+        let second = BTreeSet::from_iter(first.map(|id| order_id(0, Some(id))));
+        assert_eq!(second.len(), 100 * 101);
     }
 }

@@ -43,7 +43,16 @@ pub(crate) async fn check_table_history(
     for (table, writer) in writers {
         let committed = admin.committed(&group_id(&writer.id)).await?;
         let progress = committed.values().filter_map(InputProgress::decode);
-        let Some(until_ms) = progress.filter_map(|progress| progress.merged_until_ms).max() else {
+        // A query that is paused, or runs on a node of the previous release, has not noted anything yet.
+        let untracked_ms = |progress: &InputProgress| {
+            progress
+                .stream_time_ms
+                .filter(|_| progress.has_untracked_versions())
+        };
+        let Some(until_ms) = progress
+            .filter_map(|progress| progress.merged_until_ms.or(untracked_ms(&progress)))
+            .max()
+        else {
             continue;
         };
         for stream in &streams {

@@ -157,7 +157,8 @@ impl Dataflow {
         let versions =
             if sorts_for_join || !can_sort || !makes_versions || !self.mixes(stage, query, partitions) {
                 VersionOrder::Kept
-            } else if stage.sorts_in_advance {
+            } else if !stage.has_windowed_result || stage.cache_bytes == Some(0) {
+                // Streams hardly ever look up windows, so those are sorted only if the user asks for every version.
                 VersionOrder::SortedInAdvance
             } else {
                 VersionOrder::Lost
@@ -180,6 +181,7 @@ impl Dataflow {
             reads_delayed_rows,
             feeds_lookup: self.feeds_lookup,
             versions,
+            has_chosen_cache: stage.makes_table && stage.cache_bytes > Some(0),
             subscribing: stage
                 .resolves
                 .then(|| Box::new(self.order_plan(own().count() - 1, partitions))),

@@ -25,6 +25,8 @@ pub(crate) struct OrderPlan {
     /// Whether a stream looks up the query's result, also through other tables.
     pub feeds_lookup: bool,
     pub versions: VersionOrder,
+    /// Whether a property gives the query's table a record cache.
+    pub has_chosen_cache: bool,
     /// The plan for the left table of a join by a foreign key, which shares the tasks of this stage.
     pub subscribing: Option<Box<OrderPlan>>,
 }

@@ -79,6 +79,11 @@ impl InputProgress {
             .filter(|time_ms| *time_ms > i64::MIN)
     }
 
+    /// Whether the task has processed rows without noting which versions it has left out.
+    pub(crate) fn has_untracked_versions(&self) -> bool {
+        self.stream_time_ms.is_some() && !self.tracks_versions
+    }
+
     /// Returns `None` for an offset that was committed without it, such as by a tool.
     pub(crate) fn decode(committed: &CommittedOffset) -> Option<InputProgress> {
         let mut progress: InputProgress = serde_json::from_str(&committed.metadata).ok()?;
@@ -144,9 +149,9 @@ impl WriterOrder {
         order_id(self.partition, self.copied_from)
     }
 
-    /// The partition whose order the rows of a stream's copy have; `None` if only their times order them.
+    /// The number for the partition whose order the rows of a stream's copy have; `None` if only their times order them.
     pub(crate) fn source_partition(self) -> Option<i32> {
-        self.stamp.map(|_| self.copied_from.unwrap_or(self.partition))
+        self.stamp.map(|_| self.order_id())
     }
 
     /// A reader keeps the records of one key in order. But those from different partitions have no order other than

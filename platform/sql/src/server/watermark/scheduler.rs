@@ -116,7 +116,7 @@ impl InputScheduler {
                 .max(),
             has_untracked_versions: progress
                 .iter()
-                .any(|(_, progress)| progress.stream_time_ms.is_some() && !progress.tracks_versions),
+                .any(|(_, progress)| progress.has_untracked_versions()),
             has_unsorted_subscriptions: progress.iter().any(|(_, progress)| is_unsorted(progress)),
             partition_group,
             plan: Arc::default(),
@@ -187,8 +187,9 @@ impl InputScheduler {
         self.is_watermark_new = true;
         self.on_time_reached();
         self.writer_order = self.order_of_tables(MAIN, self.task_partition(), i64::MIN);
-        if std::mem::take(&mut self.has_untracked_versions) && plan.versions == VersionOrder::SortedInAdvance
-        {
+        let may_lack_versions =
+            plan.versions == VersionOrder::SortedInAdvance || plan.has_chosen_cache && !plan.feeds_lookup;
+        if std::mem::take(&mut self.has_untracked_versions) && may_lack_versions {
             self.merged_until_ms = self.merged_until_ms.max(self.stage_ms(MAIN));
         }
     }

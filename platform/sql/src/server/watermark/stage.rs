@@ -26,8 +26,9 @@ pub(crate) struct Stage {
     pub(super) copies_stream: bool,
     /// Whether the query's result is a table.
     pub(super) makes_table: bool,
-    /// Whether that table's versions are to be in order, even while no join reads them.
-    pub(super) sorts_in_advance: bool,
+    pub(super) has_windowed_result: bool,
+    /// The size of the record cache, if a property sets it.
+    pub(super) cache_bytes: Option<usize>,
     /// Whether it belongs to a client's query, which always has a store.
     pub(super) is_transient: bool,
     /// Whether it is an INSERT INTO, whose topic may have other producers.
@@ -76,9 +77,8 @@ impl Stage {
                 writes_stream: result.is_some() && query.plan.kind == SourceKind::Stream,
                 copies_stream: topology.copies_stream(),
                 makes_table: query.plan.kind == SourceKind::Table,
-                // Streams hardly ever look up windows.
-                sorts_in_advance: query.plan.window.is_none()
-                    || query.settings.chosen_cache_bytes() == Some(0),
+                has_windowed_result: query.plan.window.is_some(),
+                cache_bytes: query.settings.chosen_cache_bytes(),
                 is_transient: false,
                 shares_result: result.is_some() && query.is_insert,
                 sets_time: result.is_some() && query.sink.timestamp.is_some(),
