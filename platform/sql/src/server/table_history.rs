@@ -60,7 +60,7 @@ pub(crate) async fn check_table_history(
                 return Err(ServerError::Message(format!(
                     "The existing rows of `{}` would not find `{}` as it was at their times, because the table's topic lacks \
                      earlier versions. To join only new rows, run SET 'auto.offset.reset'='latest'; first. To join all rows, \
-                     run SET 'cache.max.bytes.buffering'='0'; and create the table again.",
+                     create the table again. If it has windows or large rows, run SET 'cache.max.bytes.buffering'='0'; first.",
                     stream.name, table.name
                 )));
             }

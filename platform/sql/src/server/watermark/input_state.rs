@@ -6,7 +6,7 @@ use klamm_protocol::ids::TopicPartition;
 
 use super::order_plan::{InputOrder, InputPlan};
 use super::progress::{InputProgress, OrderStamp, RowsAhead, WriterOrder};
-use super::reorder_buffer::{LastOfKey, SortPosition};
+use super::reorder_buffer::{LastOfKey, ReorderBuffer, SortPosition};
 use crate::engine::{
     GoneVersions, InputRecord, RowOrigin, StateStore, TaskResult, copied_from, is_ahead_of_clock,
     subscriber_of, version_of,
@@ -136,14 +136,15 @@ impl InputState {
         }
     }
 
-    /// A record's position in the reorder buffer: the time of its source partition if that is known, and else its own.
-    /// A change of a table never precedes the previous one of its key. Notes the position for the next record.
-    pub(crate) fn position_of(
+    /// Puts a record into the reorder buffer, at the time of its source partition if that is known, and else at its own.
+    /// A change of a table never precedes the previous one of its key.
+    pub(crate) fn buffer(
         &mut self,
-        timed: &TimedRecord,
+        timed: TimedRecord,
+        buffer: &mut ReorderBuffer,
         now_ms: i64,
         state: &mut dyn StateStore,
-    ) -> SortPosition {
+    ) {
         let stamp = self.stamp_of(&timed.record);
         let latest_ms = self.latest_ms.unwrap_or(NO_TIME_MS);
         let has_offset_order = self.plan.order == InputOrder::Offsets;
@@ -161,11 +162,20 @@ impl InputState {
             self.latest_ms = Some(time_ms.max(latest_ms));
         }
         let last_of_key = self.last_of_key(timed.input, &timed.record);
-        if let Some(last) = last_of_key
-            .as_ref()
-            .and_then(|last_of_key| last_of_key.get(state))
+        if let Some(key) = &last_of_key
+            && let Some(last) = key.get(state).filter(|last| last.time_ms > time_ms)
         {
-            time_ms = time_ms.max(last.time_ms);
+            // The key's changes from the future take effect now, or lookups would miss this one until they have left.
+            let follows_future = stamp.is_some_and(|stamp| !stamp.is_ahead)
+                || is_ahead_of_clock(last.time_ms, now_ms) && !is_ahead_of_clock(time_ms, now_ms);
+            if follows_future && matches!(self.plan.order, InputOrder::Offsets | InputOrder::Mixed) {
+                let has_key =
+                    |record: &InputRecord| self.last_of_key(timed.input, record).as_ref() == Some(key);
+                buffer.move_before(SortPosition { time_ms, ..last }, has_key, state);
+                key.release(last, state);
+            } else {
+                time_ms = last.time_ms;
+            }
         }
         let position = SortPosition {
             time_ms,
@@ -176,7 +186,7 @@ impl InputState {
         if let Some(last_of_key) = last_of_key.filter(|_| !is_followed) {
             last_of_key.set(position, state);
         }
-        position
+        buffer.push(position, timed.record, state);
     }
 
     /// Forgets the position of a record that leaves the buffer, if it was the last one of its key.

@@ -87,12 +87,19 @@ pub(crate) struct ReorderBuffer {
     memory_bytes: usize,
     /// See [`ReorderBuffer::skip`].
     skipped: Vec<(SortPosition, InputRecord)>,
-    /// The number of chunks of each run, by the position of its first record.
-    runs: BTreeMap<SortPosition, usize>,
+    /// By the position of their first records.
+    runs: BTreeMap<SortPosition, StoredRun>,
     short_run: Option<SortPosition>,
     count: i64,
     latest_ms: Option<i64>,
     has_changed: bool,
+}
+
+#[derive(Debug, Default)]
+struct StoredRun {
+    chunks: usize,
+    /// The time of its last record; `None` if the run is from before a restart.
+    last_ms: Option<i64>,
 }
 
 impl ReorderBuffer {
@@ -115,7 +122,7 @@ impl ReorderBuffer {
         let prefix = keys.run_prefix();
         state.scan(&prefix, &prefix_end(&prefix), &mut |key, _| {
             if let Some(first) = SortPosition::decode(&mut &key[prefix.len()..]) {
-                *buffer.runs.entry(first).or_default() += 1;
+                buffer.runs.entry(first).or_default().chunks += 1;
             }
             true
         });
@@ -185,6 +192,36 @@ impl ReorderBuffer {
         Some((position, record))
     }
 
+    /// Gives the time of `to` to the later records of its input that `is_moved` accepts, so that they precede it.
+    pub(crate) fn move_before(
+        &mut self,
+        to: SortPosition,
+        is_moved: impl Fn(&InputRecord) -> bool,
+        state: &mut dyn StateStore,
+    ) {
+        self.restore_skipped();
+        let later = self
+            .runs
+            .iter()
+            .filter(|(_, run)| run.last_ms.is_none_or(|last_ms| last_ms > to.time_ms));
+        for first in Vec::from_iter(later.map(|(first, _)| *first)) {
+            self.load_run(first, state);
+        }
+        let moved = self.in_memory.extract_if(to.., |position, record| {
+            position.input == to.input && is_moved(record)
+        });
+        for (position, record) in Vec::from_iter(moved) {
+            self.in_memory.insert(
+                SortPosition {
+                    time_ms: to.time_ms,
+                    ..position
+                },
+                record,
+            );
+        }
+        self.has_changed = true;
+    }
+
     /// Lets the later records pass the first one, until [`ReorderBuffer::restore_skipped`] or the next commit.
     pub(crate) fn skip(&mut self, state: &mut dyn StateStore) {
         let Some(first) = self.first() else { return };
@@ -224,7 +261,9 @@ impl ReorderBuffer {
         while let Some(&(first, _)) = records.peek() {
             // After a reset of the group's offsets, a run may already begin with the same record.
             let mut run = self.take_run(first, state);
+            let mut last_ms = run.is_empty().then_some(first.time_ms);
             for (position, record) in records.by_ref() {
+                last_ms = last_ms.map(|_| position.time_ms);
                 encode_record(position, &record, &mut run);
                 if run.len() >= RUN_BYTES {
                     break;
@@ -233,7 +272,8 @@ impl ReorderBuffer {
             for (number, chunk) in run.chunks(CHUNK_BYTES).enumerate() {
                 state.put(self.keys.chunk(first, number), Some(chunk.to_vec()));
             }
-            self.runs.insert(first, run.len().div_ceil(CHUNK_BYTES));
+            let chunks = run.len().div_ceil(CHUNK_BYTES);
+            self.runs.insert(first, StoredRun { chunks, last_ms });
             self.short_run = (run.len() < SHORT_RUN_BYTES).then_some(first);
         }
         let summary = self
@@ -278,7 +318,7 @@ impl ReorderBuffer {
     /// there is no such run.
     fn take_run(&mut self, first: SortPosition, state: &mut dyn StateStore) -> Vec<u8> {
         let mut run = Vec::new();
-        for number in 0..self.runs.remove(&first).unwrap_or(0) {
+        for number in 0..self.runs.remove(&first).map_or(0, |run| run.chunks) {
             let key = self.keys.chunk(first, number);
             // A store that cannot read fails the transaction.
             run.append(&mut state.get(&key).unwrap_or_default());
@@ -289,6 +329,7 @@ impl ReorderBuffer {
 }
 
 /// The entry that has the position of a key's last record in the buffer.
+#[derive(PartialEq, Eq)]
 pub(crate) struct LastOfKey(Vec<u8>);
 
 impl LastOfKey {
@@ -310,9 +351,9 @@ impl LastOfKey {
     }
 
     /// Removes the entry if the record at this position was the key's last one.
-    pub(crate) fn release(self, position: SortPosition, state: &mut dyn StateStore) {
+    pub(crate) fn release(&self, position: SortPosition, state: &mut dyn StateStore) {
         if self.get(state) == Some(position) {
-            state.put(self.0, None);
+            state.put(self.0.clone(), None);
         }
     }
 }

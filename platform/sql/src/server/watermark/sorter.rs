@@ -126,8 +126,7 @@ impl InputSorter {
             .collect();
         for (_, at) in taken {
             while let Some(timed) = partitions.pop_from(at) {
-                let position = inputs[at].position_of(&timed, now_ms, state);
-                self.buffer.push(position, timed.record, state);
+                inputs[at].buffer(timed, &mut self.buffer, now_ms, state);
             }
         }
         self.update_limit(inputs, partitions);

@@ -1,6 +1,6 @@
 //! The model judges the rows of tables, and the versions that joins find. Its answers are those of a batch query.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::SimCluster;
 use super::model::{Upload, row_at};
@@ -271,5 +271,44 @@ fn a_row_of_a_stream_meets_the_table_as_it_was_at_its_time() {
         });
         assert_eq!(found, Vec::from_iter(expected));
         assert_settled(&cluster, &["R", "V", "W"]);
+    }
+}
+
+#[test]
+fn a_change_from_the_future_hides_no_later_change_of_its_key() {
+    for mut rng in SeededRng::seeds(2 * SEEDS) {
+        let mut scenario = Scenario::in_order(&["a", "t"], &mut rng);
+        scenario.is_backlog = false;
+        scenario.is_staggered = false;
+        scenario.is_prompt = true;
+        for upload in &mut scenario.uploads {
+            upload.partition = upload.k as i32 % scenario.partitions;
+            upload.time_ms = upload.clock_ms + pick(&[0, 0, 0, 0, 0, 0, 2000, 30 * 60_000], &mut rng);
+        }
+        let (create, table) = pick(
+            &[("", "t"), ("CREATE TABLE v AS SELECT k, id FROM t;", "v")],
+            &mut rng,
+        );
+        let statements = format!(
+            "{create} CREATE STREAM r AS SELECT a.k, a.id AS id, x.id AS other FROM a LEFT JOIN {table} x ON a.k = x.k;"
+        );
+        let cluster = scenario.run(&statements, "", &mut rng);
+        let results = cluster.records("R").filter_map(value_of);
+        let found = BTreeMap::from_iter(results.map(|row| (number(&row, "ID"), number(&row, "OTHER"))));
+        for (at, row) in scenario.uploads.iter().enumerate() {
+            let is_change = |change: &&Upload| change.topic == "t" && change.k == row.k;
+            let previous = scenario.uploads[..at].iter().rfind(is_change);
+            // A change from the future may take effect at any time until the next one.
+            let mut later = scenario.uploads[at..].iter().filter(is_change);
+            let is_certain = [previous, later.next()]
+                .iter()
+                .flatten()
+                .all(|change| !change.is_ahead());
+            if row.topic == "a" && !row.is_ahead() && is_certain {
+                let expected = previous.filter(|change| !change.is_deletion);
+                assert_eq!(found[&row.id], expected.map_or(-1, |change| change.id), "{row:?}");
+            }
+        }
+        assert_settled(&cluster, &["R", "V"]);
     }
 }
