@@ -49,6 +49,7 @@ export default {
   "a repartition topic has deleted them": "un topic de repartitionnement les a supprimés",
   "tombstones are ignored": "les tombstones sont ignorés",
   "their keys are NULL": "leurs clés sont NULL",
+  "a table needs keys, and theirs are NULL": "une table exige des clés, et les leurs sont NULL",
   "their keys cannot be read": "leurs clés sont illisibles",
   "their values cannot be read": "leurs valeurs sont illisibles",
   "they cannot be converted or transformed": "leur conversion ou leur transformation a échoué",

@@ -25,8 +25,8 @@ mod value;
 
 pub use language::{ScriptStatement, StatementKind, Variables, intent, keywords, script, script_file, split};
 pub use server::{
-    ConnectClient, QueryProgress, TaskAccount, fault_counts, part, query_progress, task_accounts,
-    without_secrets,
+    ConnectClient, QueryProgress, TaskAccount, copy_problem, fault_counts, part, query_progress,
+    task_accounts, without_secrets,
 };
 pub use settings::check_property;
 

@@ -16,6 +16,9 @@ use crate::settings::{QueryDefaults, Settings};
 /// How many persistent queries may run at once. ksqlDB has no limit, but each query takes memory.
 const QUERIES_MAX: usize = 2000;
 
+/// How many requests about single keys may wait for a query. The statements of earlier ones have timed out.
+const KEY_REQUESTS_MAX: usize = 1000;
+
 /// A persistent query, which runs until it is terminated.
 #[derive(Clone, Debug)]
 pub(crate) struct PersistentQuery {
@@ -34,8 +37,8 @@ pub(crate) struct PersistentQuery {
     /// Whether its topic is a query's result for which no RETENTION_MS was named.
     pub may_extend_retention: bool,
     pub facts: CommandFacts,
-    /// The number of the last command that has told its tasks to look for requests about single keys.
-    pub last_key_request: Option<i64>,
+    /// The ids of the latest requests about single keys, by the numbers of the commands that have announced them.
+    pub key_requests: BTreeMap<i64, u64>,
 }
 
 impl PersistentQuery {
@@ -78,6 +81,9 @@ pub(crate) struct CommandFacts {
     pub reads_one_partition: bool,
     /// The partition count of the result's topic, if that was empty. While it stays so, each key is in one partition.
     pub result_partitions: Option<i32>,
+    /// The id of the requests that a DELETE announces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_request: Option<u64>,
 }
 
 impl CommandFacts {
@@ -261,7 +267,12 @@ impl Metastore {
             Statement::Delete { table, .. } => {
                 let id = self.source(table)?.query.clone();
                 if let Some(query) = id.and_then(|id| self.queries.get_mut(&id)) {
-                    query.last_key_request = Some(number);
+                    query
+                        .key_requests
+                        .extend(self.facts.key_request.map(|id| (number, id)));
+                    if query.key_requests.len() > KEY_REQUESTS_MAX {
+                        query.key_requests.pop_first();
+                    }
                 }
                 Ok(StatementEffects::with_message("The query was notified."))
             }
@@ -349,7 +360,7 @@ impl Metastore {
             None => self.facts.repartitions(source),
         });
         let mut facts = self.facts.clone();
-        let last_key_request = old.and_then(|old| old.last_key_request);
+        let key_requests = old.map(|old| old.key_requests.clone()).unwrap_or_default();
         if let Some(old) = old {
             facts.keep_plan_of(&old.facts);
             facts.retention_ms = old.facts.retention_ms.or(facts.retention_ms);
@@ -392,7 +403,7 @@ impl Metastore {
             repartitioned_sources,
             may_extend_retention: made.topic.retention_ms.is_none(),
             facts,
-            last_key_request,
+            key_requests,
         });
         self.catalog.sources.insert(name.clone(), source);
         Ok(StatementEffects {
@@ -448,7 +459,7 @@ impl Metastore {
             repartitioned_sources,
             may_extend_retention,
             facts,
-            last_key_request: None,
+            key_requests: BTreeMap::new(),
         });
         Ok(StatementEffects {
             started: Some(id.clone()),
@@ -661,14 +672,21 @@ impl Metastore {
         query.plan.root.is_running_aggregate().then_some(query)
     }
 
-    /// The queries whose results reach a topic, each after those that write its own sources.
-    pub(crate) fn queries_upstream_of(&self, topic: &str) -> Vec<&PersistentQuery> {
-        let writers =
-            |topic: &str| Vec::from_iter(self.queries.values().filter(|query| query.sink.topic == topic));
+    /// The queries whose results reach a stream or table, each after those that write its own sources. `follows` says
+    /// whether a query counts as the writer of a source.
+    pub(crate) fn queries_upstream_of(
+        &self,
+        last: &DataSource,
+        follows: impl Fn(&DataSource, &PersistentQuery) -> bool,
+    ) -> Vec<&PersistentQuery> {
+        let writers = |source: &DataSource| {
+            let all = self.queries.values();
+            Vec::from_iter(all.filter(|query| query.sink.topic == source.topic && follows(source, query)))
+        };
         let mut ordered = Vec::new();
         let mut visited = BTreeSet::new();
         // Each query comes up twice: before its writers are on the stack, and after they have left it.
-        let mut stack = Vec::from_iter(writers(topic).into_iter().map(|query| (query, false)));
+        let mut stack = Vec::from_iter(writers(last).into_iter().map(|query| (query, false)));
         while let Some((query, has_writers)) = stack.pop() {
             if has_writers {
                 ordered.push(query);
@@ -679,7 +697,7 @@ impl Metastore {
                     .sources
                     .iter()
                     .filter_map(|name| self.catalog.get(name));
-                let upstream = sources.flat_map(|source| writers(&source.topic));
+                let upstream = sources.flat_map(&writers);
                 stack.extend(upstream.map(|writer| (writer, false)));
             }
         }

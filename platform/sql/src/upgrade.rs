@@ -24,6 +24,8 @@ pub(crate) fn command_rules(version: Option<u64>) -> CommandRules {
     if version < Some(6) {
         rules.defaults.lacks_cache = true;
         rules.defaults.writes_null_as_zero = true;
+        // Users have erased rows in that way, and those must not return.
+        rules.defaults.obeys_foreign_tombstones = true;
         rules.defaults.grace = DefaultGrace::RestOfDayOrNone;
     }
     if version < Some(5) {

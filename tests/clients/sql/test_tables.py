@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 import requests
-from confluent_kafka import Consumer, KafkaError, TopicPartition
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from sql_cluster import PATIENCE, JsonProducer, SqlClient, SqlNode, client_settings
 from topic_admin import TopicAdmin, await_all
 
@@ -120,6 +120,98 @@ def test_every_reader_gets_the_rows_that_retention_has_deleted(broker, sql):
     assert not any("deleted_input" in sql.explain(query)["records"]["faultsByReason"] for query in (paused, later))
 
 
+def problems(broker, name):
+    found = requests.get(broker.url("admin") + "/health", timeout=PATIENCE).json()["problems"]
+    return [str(one) for one in found if one["name"] == name]
+
+
+@pytest.mark.parametrize(
+    ("name", "query", "option"),
+    [("filtered", "WHERE v > 0", ""), ("rekeyed", "PARTITION BY LCASE(k)", ""), ("timed", "WHERE v > 0", ", TIMESTAMP='v'")],
+)
+def test_compaction_leaves_the_latest_row_of_a_derived_stream(broker, sql, name, query, option):
+    declare(sql, "STREAM", f"{name}_in", 3)
+    key = "LCASE(k) AS id" if "PARTITION" in query else "k"
+    sql.run(f"CREATE STREAM {name}_out WITH (KAFKA_TOPIC='{name}', PARTITIONS=1) AS SELECT {key}, v FROM {name}_in {query};")
+    table = f"(k VARCHAR PRIMARY KEY, v BIGINT) WITH (KAFKA_TOPIC='{name}', VALUE_FORMAT='JSON'{option});"
+    sql.run(f"CREATE TABLE {name} {table}")
+    producer = JsonProducer(broker)
+
+    def send(value, partition):
+        # With a TIMESTAMP column, the records' own times say the opposite.
+        producer.send(f"{name}_in", "a", {"v": value}, int(time.time()) * 1000 if option else value, partition)
+        producer.flush()
+        eventually(lambda: records(broker, name), "the row has arrived", PATIENCE)
+        expire(broker, name)
+
+    send(3000, 0)
+    send(2000, 1)
+    # Another table makes the copier begin anew, so that it knows the latest row only from the copy.
+    sql.run(f"CREATE TABLE {name}_again {table}")
+    send(1000, 2)
+    compacted = {one.key(): one.value() for one in records(broker, copy_of(name))}
+    assert json.loads(compacted[b"\1a"]) == {"V": 3000}
+    assert sql.rows(f"SELECT * FROM {name}") == Counter([("a", 3000)])
+
+
+def test_a_deleted_row_of_a_derived_stream_stays_deleted_when_older_rows_follow(broker, sql):
+    declare(sql, "STREAM", "readings", 2)
+    table = "(k VARCHAR PRIMARY KEY, v BIGINT) WITH (KAFKA_TOPIC='valid', VALUE_FORMAT='JSON', TIMESTAMP='v');"
+    sql.run(f"CREATE STREAM valid WITH (KAFKA_TOPIC='valid', PARTITIONS=1) AS SELECT * FROM readings WHERE v > 0; CREATE TABLE newest {table}")
+    write(broker, "readings", ("gone", 5000, 1))
+    execute(sql, "DELETE FROM newest WHERE k = 'gone';")
+    write(broker, "readings", ("older", 1000, 1))
+    sql.await_rows("SELECT k FROM newest", Counter([("older",)]))
+    sql.run(f"CREATE TABLE newest_again {table} CREATE TABLE newest_copy AS SELECT * FROM newest;")
+    assert sql.rows("SELECT k FROM newest_again") == Counter([("older",)])
+    sql.await_rows("SELECT k FROM newest_copy", Counter([("older",)]))
+
+
+def test_a_copy_that_has_missed_records_is_reported(broker, url, sql):
+    admin = TopicAdmin(broker)
+    admin.create("holed", {})
+    declare(sql, "TABLE", "holed")
+    write(broker, "holed", ("a", 1, 0))
+    expire(broker, "holed")
+    # The copier cannot read the tombstone before its transaction ends.
+    producer = Producer({**client_settings(broker), "transactional.id": "holed"})
+    producer.init_transactions(PATIENCE)
+    producer.begin_transaction()
+    producer.produce("holed", None, "a")
+    producer.flush()
+    admin.delete_records("holed", 2)
+    producer.commit_transaction(PATIENCE)
+    eventually(lambda: "holed has deleted records before they were copied" in str(problems(broker, "KlammQueryFailed")), "the alarm", PATIENCE)
+    shell = subprocess.run([broker.binary, "sql", "--server", url, "SELECT * FROM holed"], capture_output=True, text=True, check=True, timeout=PATIENCE)
+    assert "Rows may be missing or outdated" in shell.stderr
+    sql.run("DROP TABLE holed;")
+    eventually(lambda: not problems(broker, "KlammQueryFailed"), "the alarm ends with the table", PATIENCE)
+
+
+def test_a_node_that_starts_deletes_the_copies_of_dropped_tables(two_nodes):
+    broker, (first, _) = two_nodes
+    admin = TopicAdmin(broker)
+    declare(first, "STREAM", "unrelated", 1)
+    first.server.stop(seconds=None)
+    admin.create(copy_of("dropped"), {})
+    first.start()
+    eventually(lambda: copy_of("dropped") not in admin.client.list_topics(timeout=PATIENCE).topics, "the copy is deleted", PATIENCE)
+
+
+def test_a_row_that_was_erased_with_a_tombstone_before_the_upgrade_does_not_return(broker, sql):
+    declare(sql, "STREAM", "payments", 1)
+    write(broker, "payments", ("ann", 5, 0), ("bob", 5, 0))
+    TopicAdmin(broker).create("PAID", {"cleanup.policy": "compact"})
+    statement = "CREATE TABLE paid AS SELECT k, SUM(v) AS total FROM payments GROUP BY k;"
+    producer = JsonProducer(broker)
+    command = {"statement": statement, "streamsProperties": {"auto.offset.reset": "earliest"}, "klammVersion": 5}
+    producer.send("_confluent-ksql-default__command_topic", None, command)
+    producer.flush()
+    eventually(lambda: len(records(broker, "PAID")) == 2, "the query has written both rows", PATIENCE)
+    write(broker, "PAID", ("ann", None, 0))
+    assert sql.rows("SELECT * FROM paid") == Counter([("bob", 5)])
+
+
 def test_a_copy_ends_with_its_topic_and_with_its_table(broker, sql):
     admin = TopicAdmin(broker)
     admin.create("renewed", {})
@@ -229,8 +321,7 @@ def test_an_aggregate_does_not_write_each_change_of_a_backlog(broker, sql):
 
 def test_a_result_without_rows_for_lack_of_keys_raises_the_alarm(broker, url, sql):
     def alarms(query):
-        problems = requests.get(broker.url("admin") + "/health", timeout=PATIENCE).json()["problems"]
-        return str([one for one in problems if one["name"] == "KlammQueryDropsRows" and query in str(one)] or "")
+        return "".join(one for one in problems(broker, "KlammQueryDropsRows") if query in one)
 
     TopicAdmin(broker).create("keyless", {})
     write(broker, "keyless", (None, 1, 0))

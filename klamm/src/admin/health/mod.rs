@@ -475,6 +475,14 @@ fn check_work(work: &[WorkStatus], report: ReportProblem<'_>) {
                 format!("The connector {name} or one of its tasks has failed."),
                 "Its status in the console or in Connect's REST interface has the reason. Remove the cause, then restart it.",
             ),
+            #[cfg(feature = "sql")]
+            WorkKind::Query if let Some(what) = klamm_sql::copy_problem(name) => {
+                report(
+                    "KlammQueryFailed",
+                    what,
+                    "See docs/use/sql.md#how-long-rows-stay.",
+                );
+            }
             WorkKind::Query => report(
                 "KlammQueryFailed",
                 format!("The query {name} has failed: its results are not up to date."),

@@ -1,17 +1,29 @@
 //! Which inputs of a [`Topology`] need all records of a key in one task, and the repartition topic that ensures it.
 
+use klamm_protocol::Str;
+
 use super::event::{InputRecord, RowEvent};
 use super::read::read_repartitioned;
 use super::state::{KEY_BYTES_MAX, key_bytes};
 use super::topology::{InputOrigin, StepAction, Topology};
 use crate::value::Value;
 
+/// The header that marks the tombstones of DELETE. It stays on their way through a repartition topic.
+pub(crate) const DELETE_HEADER: Str = Str::from_static("klamm.delete");
+
+pub(crate) fn has_delete_header(record: &InputRecord) -> bool {
+    record.headers.iter().any(|(name, _)| *name == DELETE_HEADER)
+}
+
 /// A change of a table.
 pub(crate) struct TableChange {
     /// The encoded key of its row.
     pub key: Vec<u8>,
     pub is_deletion: bool,
+    pub has_delete_header: bool,
     pub time_ms: i64,
+    /// The record's offset, if its reader sorts and so may get it out of that order.
+    pub sorted_offset: Option<i64>,
 }
 
 /// `None` if the record is damaged, or its key too large for a store. `time_ms` is the event time of a source's record.
@@ -28,14 +40,18 @@ pub(crate) fn table_change(
                 .filter(|key| key.len() <= KEY_BYTES_MAX)?
                 .to_vec(),
             is_deletion: record.value.is_none(),
+            has_delete_header: has_delete_header(record),
             time_ms,
+            sorted_offset: None,
         });
     }
     let event = read_repartitioned(record)?;
     Some(TableChange {
         key: Some(key_bytes(&event.key?, event.window)).filter(|key| key.len() <= KEY_BYTES_MAX)?,
         is_deletion: event.row.is_none(),
+        has_delete_header: has_delete_header(record),
         time_ms: event.timestamp,
+        sorted_offset: None,
     })
 }
 

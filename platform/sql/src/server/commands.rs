@@ -1,8 +1,8 @@
 //! The command topic: each record is a statement, and all nodes apply them in the same order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use klamm_client::Admin;
 use klamm_client::admin::{CleanupPolicy, NewTopic, TimeSpec};
@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::authorization::Owners;
 use super::entities::command_id;
 use super::error::ServerError;
+use super::names::{copy_topic, is_copy_topic};
 use super::node::{CommandResult, Server};
 use super::persistent::{self, QueryHealth};
 use super::services::QueryServices;
@@ -46,6 +47,9 @@ const POLL_INTERVAL_SINGLE_NODE: Duration = Duration::from_secs(30);
 
 /// The pause after the offsets of a paused query could not be saved.
 const SAVE_BACKOFF: Duration = Duration::from_secs(30);
+
+/// The pause after the copies of dropped tables could not be deleted.
+const SWEEP_BACKOFF: Duration = Duration::from_secs(60);
 
 /// A query that is running on this node.
 pub(crate) struct QueryRunner {
@@ -141,6 +145,8 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Server
     let mut consumer = Consumer::new(&cluster, options);
     let from = *server.applied.borrow();
     consumer.assign([((TOPIC, 0), StartPosition::Offset(from))]);
+    // Tables may have been dropped while no node could delete their copies.
+    let mut sweep_due = Some(Instant::now());
     loop {
         let records = consumer.poll(Duration::from_secs(5)).await?;
         if !records.is_empty() {
@@ -163,8 +169,18 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Server
                 server.save_offsets_of_paused_queries();
             }
             server.reconcile().await;
-            if !records.is_empty() || !server.has_replayed() {
-                server.reconcile_copiers(&admin).await;
+            if (!records.is_empty() || !server.has_replayed()) && server.reconcile_copiers().await {
+                sweep_due = Some(Instant::now());
+            }
+            if sweep_due.is_some_and(|due| due <= Instant::now()) {
+                let next = consumer.positions().into_values().next().unwrap_or(0);
+                match server.delete_unused_copies(&admin, next).await {
+                    Ok(is_done) => sweep_due = sweep_due.filter(|_| !is_done),
+                    Err(error) => {
+                        tracing::warn!("the copies of dropped tables cannot be deleted yet: {error}");
+                        sweep_due = Some(Instant::now() + SWEEP_BACKOFF);
+                    }
+                }
             }
             server.shared().has_replayed = true;
             if !records.is_empty() {
@@ -188,6 +204,11 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Server
 async fn has_commands(admin: &Admin) -> Result<bool, ServerError> {
     let exists = !admin.still_there([(TOPIC, 0)].into()).await?.is_empty();
     Ok(exists && !admin.is_mirror(&TOPIC).await?)
+}
+
+async fn commands_end(admin: &Admin) -> Result<i64, ServerError> {
+    let ends = admin.offsets(&[((TOPIC, 0), TimeSpec::Latest)].into()).await?;
+    Ok(ends.values().find_map(|found| found.offset).unwrap_or(0))
 }
 
 fn settings_of(command: &Value) -> Settings {
@@ -278,8 +299,8 @@ impl Server {
         }
     }
 
-    /// Runs a copier for each topic of tables, and deletes the copy of a topic whose last table was dropped.
-    async fn reconcile_copiers(&self, admin: &Admin) {
+    /// Runs a copier for each topic of tables. Returns whether the last table of a topic was dropped.
+    async fn reconcile_copiers(&self) -> bool {
         let (metastore, owners) = self.full_metastore();
         let mut wanted = BTreeMap::<&String, CopiedTables>::new();
         for table in metastore
@@ -288,7 +309,11 @@ impl Server {
             .values()
             .filter(|source| source.keeps_rows())
         {
-            let tables = wanted.entry(&table.topic).or_default();
+            let tables = wanted.entry(&table.topic).or_insert_with(|| CopiedTables {
+                first: table.clone(),
+                owners: Vec::new(),
+                is_declared: false,
+            });
             tables
                 .owners
                 .push(owners.of_source(&table.name).map(str::to_owned));
@@ -297,13 +322,9 @@ impl Server {
         let is_outdated =
             |topic: &String, copier: &mut CopierHandle| wanted.get(topic) != Some(&copier.tables);
         let outdated = Vec::from_iter(self.shared().copiers.extract_if(.., is_outdated));
-        for (topic, copier) in outdated {
+        let has_dropped = outdated.iter().any(|(topic, _)| !wanted.contains_key(topic));
+        for (_, copier) in outdated {
             copier.end().await;
-            if !wanted.contains_key(&topic)
-                && let Err(error) = delete_copy(admin, &topic).await
-            {
-                tracing::warn!("the copy of {topic} cannot be deleted: {error}");
-            }
         }
         let mut shared = self.shared();
         for (topic, tables) in wanted {
@@ -315,6 +336,33 @@ impl Server {
                 Err(error) => tracing::error!("{topic} cannot be copied: {error}"),
             }
         }
+        has_dropped
+    }
+
+    /// Deletes the copies that no table needs, since a later table would get their outdated rows. `next` is the offset after
+    /// the applied commands. Returns `false` if there are later ones, which may have created a table.
+    async fn delete_unused_copies(&self, admin: &Admin, next: i64) -> Result<bool, ServerError> {
+        let (metastore, _) = self.full_metastore();
+        let tables = metastore
+            .catalog
+            .sources
+            .values()
+            .filter(|source| source.keeps_rows());
+        let used = BTreeSet::from_iter(tables.map(|table| copy_topic(&table.topic)));
+        let topics = admin.topics().await?;
+        let unused = Vec::from_iter(
+            topics
+                .keys()
+                .filter(|topic| is_copy_topic(topic) && !used.contains(*topic)),
+        );
+        // A table's command comes before its copy, so the end has to be read after the list.
+        if !unused.is_empty() && commands_end(admin).await? > next {
+            return Ok(false);
+        }
+        for copy in unused {
+            delete_copy(admin, copy).await?;
+        }
+        Ok(true)
     }
 
     /// Saves the offsets of the paused queries before they expire, since an earlier version may have paused them.
@@ -390,8 +438,7 @@ impl Server {
         if !has_commands(&admin).await? {
             return Ok(());
         }
-        let ends = admin.offsets(&[((TOPIC, 0), TimeSpec::Latest)].into()).await?;
-        let end = ends.values().find_map(|found| found.offset).unwrap_or(0);
+        let end = commands_end(&admin).await?;
         match self.has_applied(end - 1).await {
             true => Ok(()),
             false => Err(ServerError::Unavailable(

@@ -23,16 +23,15 @@ use tokio::time::{sleep, timeout};
 
 use super::entities::command_id;
 use super::error::ServerError;
-use super::foreign_tombstones::DELETE_HEADER;
 use super::key_requests::{await_receipts, request_record};
-use super::layout::{changelog_name, describe_topic};
+use super::layout::changelog_name;
 use super::names::{group_id, repartition_topic};
 use super::node::Server;
 use super::system::random_u64;
-use super::topic_reads::stable_ends;
+use super::topic_reads::{describe_topic, offsets_of, stable_ends};
 use crate::catalog::DataSource;
 use crate::delete;
-use crate::engine::{KeyAction, KeyRequest, Topology};
+use crate::engine::{DELETE_HEADER, KeyAction, KeyRequest, Topology};
 use crate::language::{Expression, Statement, quoted};
 use crate::metastore::{CommandFacts, Metastore, PersistentQuery};
 use crate::plan::PlanNode;
@@ -73,7 +72,7 @@ impl Server {
         // The caller learns nothing from what the server reads on its behalf.
         let server = self.as_server_user();
         let cluster = server.cluster().await?;
-        let caught_up = timeout(QUERY_TIMEOUT, await_input(&cluster, &metastore, &table.topic)).await;
+        let caught_up = timeout(QUERY_TIMEOUT, await_input(&cluster, &metastore, table)).await;
         caught_up.map_err(|_| {
             format!("Cannot delete from {name} yet: a query that writes it or its sources is behind, paused or has failed. Nothing was deleted")
         })??;
@@ -81,8 +80,12 @@ impl Server {
         if let Some(query) = writer {
             // EMIT FINAL writes a window once, and may do so until the request is carried out.
             if !matches!(query.plan.root.result_node(), PlanNode::Final(..)) {
-                later_rows_from =
-                    offsets_of(&cluster, &table.topic.as_str().into(), TimeSpec::Latest).await?;
+                later_rows_from = offsets_of(
+                    &Admin::new(cluster.clone()),
+                    &table.topic.as_str().into(),
+                    TimeSpec::Latest,
+                )
+                .await?;
             }
             let request = async {
                 let (offset, keys) = self
@@ -91,7 +94,7 @@ impl Server {
                 Ok::<_, ServerError>(await_receipts(&cluster, &query.id, offset, keys).await?)
             };
             timeout(QUERY_TIMEOUT, request).await.map_err(|_| {
-                format!("{} has not deleted the key yet, and does so when all its tasks run again. Repeat the statement then", query.id)
+                format!("{} has not deleted the key yet, and may still do so when all its tasks run again. Repeat the statement then", query.id)
             })??;
         }
         self.write_tombstones(table, &key, &later_rows_from).await
@@ -110,11 +113,11 @@ impl Server {
         let (tasks, _) = describe_topic(&Admin::new(server.cluster().await?), &changelog.into()).await?;
         let mut record_keys = BTreeSet::new();
         let mut deliveries = Vec::new();
-        for key in keys {
+        let id = random_u64();
+        for (number, key) in keys.iter().enumerate() {
             let request = KeyRequest::new(action, &query.sink, key);
-            let id = random_u64();
             for partition in 0..tasks {
-                let record = request_record(&query.id, id, partition, &request);
+                let record = request_record(&query.id, id, number, partition, &request);
                 record_keys.extend(record.key.clone());
                 deliveries.push(server.send(record).await?);
             }
@@ -124,8 +127,11 @@ impl Server {
             first_offset = first_offset.min(delivery.written().await?.offset);
         }
         let command = format!("DELETE FROM {};", quoted(&query.into));
-        self.submit(&command, &Settings::default(), &CommandFacts::default())
-            .await?;
+        let facts = CommandFacts {
+            key_request: Some(id),
+            ..CommandFacts::default()
+        };
+        self.submit(&command, &Settings::default(), &facts).await?;
         Ok((first_offset, record_keys))
     }
 
@@ -153,7 +159,7 @@ impl Server {
                 partition: Some(location.partition),
                 key: Some(location.key.into()),
                 value: None,
-                headers: Vec::from_iter(is_result.then_some((DELETE_HEADER, None))),
+                headers: vec![(DELETE_HEADER, None)],
                 // A query's next rows have the times of their events, which may be far behind the clock.
                 timestamp_ms: is_result.then_some(location.timestamp_ms),
             };
@@ -189,10 +195,14 @@ impl Server {
     }
 }
 
-/// Waits until the records that exist now have passed all queries on their way to a topic.
-async fn await_input(cluster: &Cluster, metastore: &Metastore, topic: &str) -> Result<(), ServerError> {
+/// Waits until the records that exist now have passed all queries on their way to a table.
+async fn await_input(
+    cluster: &Cluster,
+    metastore: &Metastore,
+    table: &DataSource,
+) -> Result<(), ServerError> {
     let admin = Admin::new(cluster.clone());
-    for query in metastore.queries_upstream_of(topic) {
+    for query in metastore.queries_upstream_of(table, |_, _| true) {
         let topology = Topology::new(&query.plan.root);
         let sources = topology.inputs.iter().filter_map(|input| input.from.source());
         let mut inputs = Vec::from_iter(sources.map(|source| {
@@ -207,10 +217,10 @@ async fn await_input(cluster: &Cluster, metastore: &Metastore, topic: &str) -> R
         inputs
             .extend(repartitions.map(|repartition| (repartition_topic(&query.id, &repartition.name), true)));
         for (input, is_result) in inputs {
-            let starts = offsets_of(cluster, &input, TimeSpec::Earliest).await?;
+            let starts = offsets_of(&admin, &input, TimeSpec::Earliest).await?;
             // A query's committed output may lie behind the open transaction of another task.
             let mut ends = if is_result {
-                offsets_of(cluster, &input, TimeSpec::Latest).await?
+                offsets_of(&admin, &input, TimeSpec::Latest).await?
             } else {
                 stable_ends(cluster, &input, i32::try_from(starts.len()).unwrap_or(i32::MAX)).await?
             };
@@ -229,14 +239,4 @@ async fn await_input(cluster: &Cluster, metastore: &Metastore, topic: &str) -> R
         }
     }
     Ok(())
-}
-
-async fn offsets_of(cluster: &Cluster, topic: &Str, spec: TimeSpec) -> Result<Offsets, ServerError> {
-    let admin = Admin::new(cluster.clone());
-    let (partitions, _) = describe_topic(&admin, topic).await?;
-    let requested = (0..partitions).map(|partition| ((topic.clone(), partition), spec));
-    let found = admin.offsets(&requested.collect()).await?.into_iter();
-    Ok(found
-        .map(|(partition, found)| (partition, found.offset.unwrap_or(0)))
-        .collect())
 }

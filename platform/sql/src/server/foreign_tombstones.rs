@@ -15,14 +15,11 @@ use klamm_support::sync::lock;
 use tokio::sync::Notify;
 
 use super::topic_reads::batch_headers;
-use crate::engine::InputRecord;
+use crate::engine::{InputRecord, RowEvent, has_delete_header};
 use crate::value::Row;
 
-/// The header that marks the tombstones of DELETE, which are outside of transactions too.
-pub(crate) const DELETE_HEADER: Str = Str::from_static("klamm.delete");
-
 /// The most keys of one table that wait to be written again. Later pull queries find the others.
-pub(crate) const HIDDEN_KEYS_MAX: usize = 1000;
+const HIDDEN_KEYS_MAX: usize = 1000;
 
 /// Tells the tombstones of other producers from those of SQL, in one topic.
 pub(crate) struct TombstoneCheck {
@@ -30,6 +27,8 @@ pub(crate) struct TombstoneCheck {
     topic: Str,
     /// By partition: the offsets of the batches that were fetched last, and those among them that are not transactional.
     known: BTreeMap<i32, (Range<i64>, Vec<Range<i64>>)>,
+    /// By stored key, the keys whose last record so far is a foreign tombstone.
+    hidden: BTreeMap<Vec<u8>, Row>,
 }
 
 impl TombstoneCheck {
@@ -38,19 +37,49 @@ impl TombstoneCheck {
             cluster,
             topic,
             known: BTreeMap::new(),
+            hidden: BTreeMap::new(),
         }
     }
 
-    pub(crate) async fn is_foreign(&mut self, tombstone: &InputRecord) -> Result<bool, Error> {
-        let is_marked = tombstone.headers.iter().any(|(name, _)| *name == DELETE_HEADER);
-        Ok(!is_marked
-            && !self
-                .is_transactional(tombstone.partition, tombstone.offset)
-                .await?)
+    /// Whether a change is a foreign tombstone for a row of the query. `row_position` finds the partition and offset of
+    /// the key's present row.
+    pub(crate) async fn ignores(
+        &mut self,
+        stored_key: &[u8],
+        event: &RowEvent,
+        record: &InputRecord,
+        row_position: impl FnOnce() -> Option<(i32, i64)>,
+    ) -> Result<bool, Error> {
+        self.hidden.remove(stored_key);
+        // The tombstones of DELETE are outside of transactions too.
+        if event.row.is_some()
+            || has_delete_header(record)
+            || self.is_transactional(record.partition, record.offset).await?
+        {
+            return Ok(false);
+        }
+        // A tool that has copied the topic from another cluster may have written all of it without transactions.
+        if let Some((partition, offset)) = row_position()
+            && !self.is_transactional(partition, offset).await?
+        {
+            return Ok(false);
+        }
+        if self.hidden.len() < HIDDEN_KEYS_MAX {
+            self.hidden
+                .insert(stored_key.to_vec(), event.key.clone().unwrap_or_default());
+        }
+        Ok(true)
+    }
+
+    /// Passes on the keys that are hidden so far. Call it at the topic's end.
+    pub(crate) fn report_hidden(&mut self, table: &str, all: &HiddenKeys) {
+        if !self.hidden.is_empty() {
+            all.add(table, std::mem::take(&mut self.hidden).into_values());
+        }
     }
 
     /// A record that is gone by now counts as transactional.
-    pub(crate) async fn is_transactional(&mut self, partition: i32, offset: i64) -> Result<bool, Error> {
+    async fn is_transactional(&mut self, partition: i32, offset: i64) -> Result<bool, Error> {
         if self
             .known
             .get(&partition)
@@ -80,7 +109,7 @@ pub(crate) struct HiddenKeys {
 }
 
 impl HiddenKeys {
-    pub(crate) fn add(&self, table: &str, more: impl Iterator<Item = Row>) {
+    fn add(&self, table: &str, more: impl Iterator<Item = Row>) {
         let mut all = lock(&self.keys);
         let keys = all.entry(table.to_owned()).or_default();
         keys.extend(more);

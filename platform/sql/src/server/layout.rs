@@ -1,13 +1,11 @@
 //! The topics of a query: its inputs, and internal ones.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use klamm_client::admin::{CommittedOffset, NewTopic, TimeSpec};
 use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str};
-use tokio::time::sleep;
 
 use super::error::ServerError;
 use super::names::{group_id, internal_prefix, repartition_topic};
@@ -17,6 +15,7 @@ use super::record_limits::{
 };
 use super::saved_offsets::{self, OffsetsTopic};
 use super::store::DELETE_RETENTION_MS;
+use super::topic_reads::describe_topic;
 use super::watermark::InputProgress;
 use crate::engine::{InputOrigin, Topology};
 use crate::language::SourceKind;
@@ -186,23 +185,6 @@ pub(crate) async fn create(admin: &Admin, topic: NewTopic) -> Result<(), ServerE
     }
     // Kafka responds before all its brokers know the topic.
     describe_topic(admin, &name).await.map(drop)
-}
-
-/// The number of partitions and the id of a topic that exists, though not every broker may know it yet.
-pub(crate) async fn describe_topic(admin: &Admin, topic: &Str) -> Result<(i32, String), ServerError> {
-    let deadline = Instant::now() + Duration::from_secs(5);
-    loop {
-        match admin.topic(topic).await {
-            Ok(found) => {
-                return Ok((
-                    i32::try_from(found.partitions.len()).unwrap_or(i32::MAX),
-                    found.id.to_string(),
-                ));
-            }
-            Err(Error::NoTopic { .. }) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 /// Returns the name of a sub-topology's changelog topic. The name includes the version of the encoding in

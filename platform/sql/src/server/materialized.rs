@@ -5,15 +5,13 @@
 //! has all records that were committed when the query began. A copy is only a cache, and is dropped when no query has
 //! used it for a while.
 //!
-//! DELETE needs to know which records have a key, since compaction compares bytes within one partition. It gets a copy with
-//! [another content](TableContent) for that.
+//! DELETE gets a copy with [another content](TableContent).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use aws_lc_rs::digest::{SHA256, digest};
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Consumer, StartPosition};
 use klamm_client::{Admin, Cluster, Error};
@@ -26,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::error::ServerError;
 use super::event_time::EventTimeOrder;
-use super::foreign_tombstones::{HIDDEN_KEYS_MAX, HiddenKeys, TombstoneCheck};
+use super::foreign_tombstones::{HiddenKeys, TombstoneCheck};
 use super::memory::MemoryReservation;
 use super::partition_group::{PartitionGroup, TimedRecord};
 use super::processing_log::{ErrorCounts, ErrorOrigin};
@@ -35,18 +33,19 @@ use super::services::QueryServices;
 use super::state_dir::MemtableQuota;
 use super::store::PersistentStore;
 use super::system::spawn_thread;
+use super::table_content::{KeyLocation, TableContent};
 use super::table_copies::Backfill;
 use super::topic_reads::stable_ends;
 use super::transient_store::TransientStore;
 use super::watermark::{Stage, TableReadOrder, UpstreamObserver};
 use crate::catalog::{Catalog, DataSource, WindowKind};
 use crate::engine::{
-    InputRecord, MemoryStore, RowEvent, StateStore, TableChange, Task, TaskOutput, Topology, prefix_end,
+    MemoryStore, StateStore, TableChange, Task, TaskOutput, Topology, has_delete_header, prefix_end,
 };
 use crate::lookup::{KeySpan, stored_key};
 use crate::plan::{PlanNode, SourceNode};
 use crate::settings::Settings;
-use crate::value::{Row, Value, decode_row, encode_row};
+use crate::value::{Row, Value, decode_row};
 
 /// The maximum number of materialized tables on a node. Beyond it, the least recently used one is dropped.
 const TABLES_MAX: usize = 100;
@@ -67,58 +66,9 @@ const PAGE_BYTES: usize = 128 << 10;
 /// A windowed table is rebuilt once at least this many of its offsets have expired, if they also outnumber the remaining ones.
 const EXPIRED_MIN: i64 = 100_000;
 
-/// What a copy knows about the order of its rows moves to the disk at this size.
-const ORDER_BYTES_MAX: usize = 128 << 10;
-
 /// One page of a scan: the rows as `engine` reads them, the spans that remain, and the counts of records that could not
 /// be read.
 pub(crate) type Page = (Vec<Row>, VecDeque<KeySpan>, ErrorCounts);
-
-/// What a copy stores.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum TableContent {
-    /// The latest row of each key and window.
-    Rows,
-    /// A [`KeyLocation`] for each partition and each encoding in which a key has a record that no tombstone follows.
-    Locations,
-}
-
-/// The latest record with certain key bytes in one partition.
-pub(crate) struct KeyLocation {
-    pub partition: i32,
-    pub offset: i64,
-    pub timestamp_ms: i64,
-    pub key: Vec<u8>,
-}
-
-impl KeyLocation {
-    fn encode(record: &InputRecord) -> Vec<u8> {
-        encode_row(&[
-            Value::Integer(record.partition),
-            Value::BigInt(record.offset),
-            Value::BigInt(record.timestamp),
-            Value::Bytes(record.key.as_deref().unwrap_or_default().into()),
-        ])
-    }
-
-    fn from_row(row: &[Value]) -> Option<KeyLocation> {
-        let [
-            Value::Integer(partition),
-            Value::BigInt(offset),
-            Value::BigInt(timestamp_ms),
-            Value::Bytes(key),
-        ] = row
-        else {
-            return None;
-        };
-        Some(KeyLocation {
-            partition: *partition,
-            offset: *offset,
-            timestamp_ms: *timestamp_ms,
-            key: key.to_vec(),
-        })
-    }
-}
 
 struct PageRequest {
     spans: VecDeque<KeySpan>,
@@ -351,10 +301,8 @@ struct MaterializedTable<'a> {
     last: OffsetRanges,
     consumer: Consumer,
     backfill: Backfill,
-    /// `None` unless an aggregate writes the table.
+    /// `None` if all tombstones count.
     tombstones: Option<TombstoneCheck>,
-    /// By stored key, the keys whose last record so far is a foreign tombstone.
-    hidden: BTreeMap<Vec<u8>, Row>,
     /// Merges the partitions by event time, because equal keys may be in different partitions.
     partition_group: PartitionGroup,
     order: EventTimeOrder,
@@ -392,7 +340,8 @@ impl<'a> MaterializedTable<'a> {
         }));
         let topology = Arc::new(Topology::new(&read));
         let mut backfill = Backfill::new(services, &topology);
-        let is_aggregate = services.metastore.borrow().aggregate_of(source).is_some();
+        let checks_tombstones = (services.metastore.borrow().aggregate_of(source))
+            .is_some_and(|query| !query.settings.defaults.obeys_foreign_tombstones);
         let stage = Stage::of_push_query(&topology, &Settings::default());
         let upstream = UpstreamObserver::start(services, vec![stage]).await?;
         Ok(MaterializedTable {
@@ -401,8 +350,8 @@ impl<'a> MaterializedTable<'a> {
             order: EventTimeOrder::new(&topology),
             consumer: backfill.consumer(admin.cluster(), starts.collect()),
             backfill,
-            tombstones: is_aggregate.then(|| TombstoneCheck::new(admin.cluster().clone(), topic.clone())),
-            hidden: BTreeMap::new(),
+            tombstones: checks_tombstones
+                .then(|| TombstoneCheck::new(admin.cluster().clone(), topic.clone())),
             content,
             partition_group: PartitionGroup::new(first.starts.keys().cloned()),
             schemas: SchemaCache::new(&services.registry),
@@ -456,8 +405,12 @@ impl<'a> MaterializedTable<'a> {
                     self.apply().await?;
                 }
             }
-            if !self.hidden.is_empty() && self.consumer.is_at_end() && !self.partition_group.has_records() {
-                hidden_keys.add(&self.source.name, std::mem::take(&mut self.hidden).into_values());
+            if let Some(tombstones) = &mut self.tombstones
+                && self.content == TableContent::Rows
+                && self.consumer.is_at_end()
+                && !self.partition_group.has_records()
+            {
+                tombstones.report_hidden(&self.source.name, hidden_keys);
             }
             while let Some(request) = taken.last_mut() {
                 let spans = std::mem::take(&mut request.spans);
@@ -506,7 +459,11 @@ impl<'a> MaterializedTable<'a> {
     }
 
     async fn enqueue(&mut self, mut records: Vec<ConsumedRecord>) -> Result<(), ServerError> {
-        self.backfill.fill(&mut self.consumer, &mut records).await?;
+        let missed = self.backfill.fill(&mut self.consumer, &mut records).await?;
+        // The windows of other tables are meant to expire.
+        if self.source.keeps_rows() {
+            self.faults.note_missed(&self.source.name, missed).await;
+        }
         let (is_merged, now_ms) = (self.first.starts.len() > 1, unix_ms());
         for record in records {
             if is_merged {
@@ -558,13 +515,22 @@ impl<'a> MaterializedTable<'a> {
             }
             for output in done.outputs {
                 let TaskOutput::Row(event) = output else { continue };
-                let key = self.stored_key(&event, &record).ok_or_else(wrong_key_types)?;
-                if self.tombstones.is_some() && self.ignores(&key, &event, &record).await? {
-                    continue;
+                let key = self
+                    .content
+                    .key(source, &event, &record)
+                    .ok_or_else(wrong_key_types)?;
+                if let Some(tombstones) = &mut self.tombstones {
+                    let row_position = || {
+                        self.content
+                            .position(source, &decode_row(&self.store.get(&key)?)?)
+                    };
+                    if tombstones.ignores(&key, &event, &record, row_position).await? {
+                        continue;
+                    }
                 }
+                let value = self.content.value(&event, &record);
                 if self.content == TableContent::Locations {
-                    let location = event.row.map(|_| KeyLocation::encode(&record));
-                    self.store.apply(&key, location.as_deref());
+                    self.store.apply(&key, value.as_deref());
                     continue;
                 }
                 let time = event.row.as_ref().and_then(|row| window_time(source, row));
@@ -578,6 +544,8 @@ impl<'a> MaterializedTable<'a> {
                 let change = TableChange {
                     key,
                     is_deletion: event.row.is_none(),
+                    has_delete_header: has_delete_header(&record),
+                    sorted_offset: None,
                     // A tombstone has no TIMESTAMP column, so the merge has given it a time.
                     time_ms: if event.row.is_some() {
                         event.timestamp
@@ -590,16 +558,12 @@ impl<'a> MaterializedTable<'a> {
                 {
                     continue;
                 }
-                self.store
-                    .apply(&change.key, event.row.as_deref().map(encode_row).as_deref());
+                self.store.apply(&change.key, value.as_deref());
             }
         }
         if let Some(order) = &mut self.read_order {
             order.changes.sweep(unix_ms(), &mut self.order_store);
-            if self.order_store.reserved_bytes() > ORDER_BYTES_MAX {
-                self.order_store.spill(&self.services.state)?;
-            }
-            self.order_store.maintain()?;
+            self.order_store.keep_small(&self.services.state)?;
         }
         self.store.advance(0);
         if self.store.memory_bytes() > self.memtable_quota.bytes() || self.store.is_due(unix_ms()) {
@@ -607,52 +571,6 @@ impl<'a> MaterializedTable<'a> {
         }
         self.memtable_quota.count(self.store.memory_bytes());
         Ok(())
-    }
-
-    fn stored_key(&self, event: &RowEvent, record: &InputRecord) -> Option<Vec<u8>> {
-        let key = event.key.as_ref()?;
-        let columns = &self.source.key;
-        Some(match self.content {
-            TableContent::Rows => stored_key(key, columns, event.window)?,
-            TableContent::Locations => {
-                let hash = digest(&SHA256, record.key.as_ref()?);
-                [
-                    &stored_key(key, columns, None)?[..],
-                    &record.partition.to_be_bytes(),
-                    hash.as_ref(),
-                ]
-                .concat()
-            }
-        })
-    }
-
-    /// Whether a change of an aggregate's table is a [foreign tombstone](super::foreign_tombstones) for a row of the query.
-    async fn ignores(&mut self, key: &[u8], event: &RowEvent, record: &InputRecord) -> Result<bool, Error> {
-        self.hidden.remove(key);
-        let Some(tombstones) = self.tombstones.as_mut().filter(|_| event.row.is_none()) else {
-            return Ok(false);
-        };
-        if !tombstones.is_foreign(record).await? {
-            return Ok(false);
-        }
-        let stored = self.store.get(key).and_then(|stored| decode_row(&stored));
-        let position = stored.and_then(|row| match self.content {
-            TableContent::Rows => Some(self.source.partition_and_offset(&row)),
-            TableContent::Locations => {
-                KeyLocation::from_row(&row).map(|location| (location.partition, location.offset))
-            }
-        });
-        // A tool that has copied the topic from another cluster may have written all of it without transactions.
-        if let Some((partition, offset)) = position
-            && !tombstones.is_transactional(partition, offset).await?
-        {
-            return Ok(false);
-        }
-        if self.content == TableContent::Rows && self.hidden.len() < HIDDEN_KEYS_MAX {
-            self.hidden
-                .insert(key.to_vec(), event.key.clone().unwrap_or_default());
-        }
-        Ok(true)
     }
 
     /// Writes the memtable to the disk. Each time that half of the RETENTION has passed, it also removes expired windows.

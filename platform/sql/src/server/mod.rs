@@ -17,7 +17,7 @@ use klamm_support::sync::lock;
 
 pub use self::connect::ConnectClient;
 pub use self::connectors::without_secrets;
-use self::node::Server;
+use self::node::{COPY_WORK_PREFIX, Server};
 use self::persistent::QueryHealth;
 pub use self::persistent::QueryProgress;
 
@@ -57,6 +57,7 @@ mod state_dir;
 mod statements;
 mod store;
 mod system;
+mod table_content;
 mod table_copies;
 mod table_history;
 mod thread_pool;
@@ -108,6 +109,14 @@ pub fn task_accounts() -> Vec<TaskAccount> {
         }
     }
     found
+}
+
+/// If the failed work with this name is the copy of a table's topic and no query, returns what is wrong and what to do.
+pub fn copy_problem(name: &str) -> Option<String> {
+    let topic = name.strip_prefix(COPY_WORK_PREFIX)?;
+    let servers = lock(&SERVERS).clone();
+    let problem = |server: &Weak<Server>| server.upgrade()?.shared().copiers.get(topic)?.problem();
+    servers.iter().find_map(problem)
 }
 
 fn query_health(query: &str) -> QueryHealth {

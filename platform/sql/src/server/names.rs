@@ -22,13 +22,18 @@ pub(crate) fn offsets_topic(query: &str) -> Str {
 }
 
 /// The name of a topic's compacted copy, and of the transactions that write it. It has the prefix of the queries' topics, to
-/// which a separate server has rights. No query's id is in lower case.
+/// which a separate server has rights. No query's id is in lower case. Brokers reserve the prefix, so that an ACL for
+/// all topics does not open a copy.
 pub(crate) fn copy_topic(topic: &str) -> Str {
     let mut name = format!("{}{topic:.COPY_NAME_CHARS$}", internal_prefix("copy"));
     if topic.len() >= COPY_NAME_CHARS {
         name += &hex::encode(&digest(&SHA256, topic.as_bytes()).as_ref()[..6]);
     }
     name.into()
+}
+
+pub(crate) fn is_copy_topic(topic: &str) -> bool {
+    topic.starts_with(&internal_prefix("copy"))
 }
 
 /// Returns the query among `ids` that owns this internal topic. A prefix match is not enough, because the topics of

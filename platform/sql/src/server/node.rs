@@ -17,7 +17,6 @@ use super::authorization::{self, Owners};
 use super::commands::QueryRunner;
 use super::error::ServerError;
 use super::materialized::MaterializedTables;
-use super::names::copy_topic;
 use super::persistent::QueryHealth;
 use super::processing_log::ProcessingLog;
 use super::saved_offsets::AccountsByTask;
@@ -40,6 +39,9 @@ pub(crate) const TRANSIENT_QUERIES_MAX: usize = 100;
 
 /// How many more may run for users who have none, so that one user cannot keep the others out.
 pub(crate) const RESERVED_QUERIES: usize = 20;
+
+/// A copy with a problem is listed among the queries, with this before the name of its table's topic.
+pub(crate) const COPY_WORK_PREFIX: &str = "copy of ";
 
 /// State shared by all requests. The request of a user gets a copy with connections of its own
 /// ([`Server::for_account`]).
@@ -269,10 +271,13 @@ impl Server {
             }
         });
         // A table whose copy has failed loses rows like the result of a failed query.
-        let failed = shared.copiers.iter().filter(|(_, copier)| copier.has_failed());
+        let failed = shared
+            .copiers
+            .iter()
+            .filter(|(_, copier)| copier.problem().is_some());
         let failed = failed.map(|(topic, _)| WorkStatus {
             kind: WorkKind::Query,
-            name: copy_topic(topic).to_string(),
+            name: format!("{COPY_WORK_PREFIX}{topic}"),
             running: 0,
             has_failed: true,
         });

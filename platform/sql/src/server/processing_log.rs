@@ -6,6 +6,7 @@
 //! content.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use klamm_client::admin::NewTopic;
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Options, Producer};
 use klamm_protocol::Str;
+use klamm_protocol::ids::TopicPartition;
 use klamm_support::clock::unix_ms;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -125,6 +127,29 @@ impl ErrorCounts {
         self.last_fault = Some(message);
     }
 
+    /// Counts the ranges of offsets that were deleted before a push or pull query could read them.
+    pub(crate) async fn note_missed(&mut self, query: &str, missed: BTreeMap<TopicPartition, Range<i64>>) {
+        for ((topic, partition), offsets) in missed {
+            let record = InputRecord {
+                partition,
+                offset: offsets.start,
+                ..InputRecord::default()
+            };
+            let origin = ErrorOrigin {
+                query,
+                topic: topic.as_str(),
+                source: None,
+                record: &record,
+            };
+            let message = format!(
+                "The records up to offset {} were deleted before they were read",
+                offsets.end - 1
+            );
+            self.note(&RecordErrorKind::DeletedInput.with(message), origin, None)
+                .await;
+        }
+    }
+
     /// Adds the counts of another worker.
     pub(crate) fn add(&mut self, other: ErrorCounts) {
         self.faults += other.faults;
@@ -140,7 +165,8 @@ impl ErrorCounts {
         }
     }
 
-    /// A sentence about the records whose keys, values or TIMESTAMP columns could not be read, if there are any.
+    /// A sentence about the records whose keys, values or TIMESTAMP columns could not be read, and one about
+    /// deleted ones, if there are any.
     pub(crate) fn unreadable(&self) -> Option<String> {
         let of = |(reason, part): (RecordErrorKind, &str)| {
             let counted = self.faults_by_reason.get(reason.name());
@@ -155,8 +181,12 @@ impl ErrorCounts {
             (RecordErrorKind::UnreadableValue, "values cannot be read"),
             (RecordErrorKind::NoTimestamp, "timestamps cannot be read"),
         ];
+        let deleted = self.faults_by_reason.get(RecordErrorKind::DeletedInput.name());
+        let deleted =
+            deleted.map(|counted| format!("Rows may be missing or outdated. In {}", counted.sample));
         all.into_iter()
             .filter_map(of)
+            .chain(deleted)
             .reduce(|first, second| format!("{first}\n{second}"))
     }
 

@@ -9,6 +9,7 @@ use super::error::ServerError;
 use super::layout;
 use super::node::Server;
 use super::table_history::check_table_history;
+use super::topic_reads::offsets_of;
 use crate::catalog::DataSource;
 use crate::engine::Topology;
 use crate::language::SourceKind;
@@ -78,17 +79,7 @@ impl Server {
 
 /// Returns the partition count of a topic if it has no records, whose partitioner would be unknown.
 pub(crate) async fn partitions_if_empty(admin: &Admin, topic: &Str) -> Result<Option<i32>, ServerError> {
-    let (count, _) = layout::describe_topic(admin, topic).await?;
-    let all = |spec| {
-        (0..count)
-            .map(|partition| ((topic.clone(), partition), spec))
-            .collect()
-    };
-    let starts = admin.offsets(&all(TimeSpec::Earliest)).await?;
-    let ends = admin.offsets(&all(TimeSpec::Latest)).await?;
-    let is_empty = starts
-        .values()
-        .map(|start| start.offset)
-        .eq(ends.values().map(|end| end.offset));
-    Ok(is_empty.then_some(count))
+    let starts = offsets_of(admin, topic, TimeSpec::Earliest).await?;
+    let ends = offsets_of(admin, topic, TimeSpec::Latest).await?;
+    Ok(i32::try_from(starts.len()).ok().filter(|_| starts == ends))
 }

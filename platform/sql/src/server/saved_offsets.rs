@@ -25,10 +25,10 @@ use klamm_protocol::ids::TopicPartition;
 use serde::{Deserialize, Serialize};
 
 use super::error::ServerError;
-use super::layout::{create_internal, describe_topic};
+use super::layout::create_internal;
 use super::names::{group_id, offsets_topic};
 use super::record_limits::{CLEANUP_POLICY, SEGMENT_BYTES};
-use super::topic_reads::read_ranges;
+use super::topic_reads::{describe_topic, read_ranges};
 use super::watermark::InputProgress;
 
 /// The topic is read whole, and its last segment is never compacted.

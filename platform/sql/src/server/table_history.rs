@@ -4,21 +4,19 @@
 //! would cost too much: large rows, windows, and a record cache that the user has set. The query's tasks note in their
 //! offsets up to which time they have made one.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use klamm_client::admin::TimeSpec;
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::Str;
 
 use super::error::ServerError;
-use super::layout::describe_topic;
 use super::names::group_id;
 use super::services::QueryServices;
+use super::topic_reads::offsets_of;
 use super::watermark::InputProgress;
 use crate::catalog::DataSource;
 use crate::engine::Topology;
 use crate::language::SourceKind;
-use crate::metastore::{Metastore, PersistentQuery};
+use crate::metastore::PersistentQuery;
 
 /// Checks a query that reads its streams from their first rows.
 ///
@@ -31,8 +29,11 @@ pub(crate) async fn check_table_history(
     let sources = topology.inputs.iter().filter_map(|input| input.from.source());
     let (tables, streams): (Vec<_>, Vec<_>) = sources.partition(|source| source.kind == SourceKind::Table);
     let metastore = services.metastore.borrow().clone();
+    let is_table_writer = |source: &DataSource, writer: &PersistentQuery| {
+        source.kind == SourceKind::Table && writer.plan.kind == SourceKind::Table
+    };
     let writers = Vec::from_iter(tables.iter().flat_map(|table| {
-        let writers = table_writers(&metastore, table);
+        let writers = metastore.queries_upstream_of(table, is_table_writer);
         writers.into_iter().map(move |writer| (table, writer))
     }));
     if streams.is_empty() || writers.is_empty() {
@@ -69,44 +70,15 @@ pub(crate) async fn check_table_history(
     Ok(())
 }
 
-/// The queries that write a table, and those that write the tables which they read.
-fn table_writers<'a>(metastore: &'a Metastore, table: &'a DataSource) -> Vec<&'a PersistentQuery> {
-    let mut writers = Vec::new();
-    let mut seen = BTreeSet::new();
-    let mut pending = vec![table];
-    while let Some(table) = pending.pop() {
-        for query in metastore.queries.values() {
-            if query.sink.topic == table.topic
-                && query.plan.kind == SourceKind::Table
-                && seen.insert(&query.id)
-            {
-                writers.push(query);
-                let sources = query
-                    .plan
-                    .sources
-                    .iter()
-                    .filter_map(|name| metastore.catalog.get(name));
-                pending.extend(sources.filter(|source| source.kind == SourceKind::Table));
-            }
-        }
-    }
-    writers
-}
-
 /// Whether a partition of a stream begins before a time. Brokers do not know the times of a TIMESTAMP column, so any row
 /// counts then.
 async fn has_rows_before(admin: &Admin, stream: &DataSource, time_ms: i64) -> Result<bool, ServerError> {
     let topic = Str::from(stream.topic.as_str());
-    let (count, _) = describe_topic(admin, &topic).await?;
-    let all = |spec| BTreeMap::from_iter((0..count).map(|partition| ((topic.clone(), partition), spec)));
-    let starts = admin.offsets(&all(TimeSpec::Earliest)).await?;
-    let ends = admin.offsets(&all(TimeSpec::Latest)).await?;
-    let later = admin.offsets(&all(TimeSpec::Since(time_ms))).await?;
+    let starts = offsets_of(admin, &topic, TimeSpec::Earliest).await?;
+    let ends = offsets_of(admin, &topic, TimeSpec::Latest).await?;
+    let later = offsets_of(admin, &topic, TimeSpec::Since(time_ms)).await?;
     Ok(starts.iter().any(|(partition, start)| {
         let later = later.get(partition).filter(|_| stream.timestamp.is_none());
-        let end = later
-            .and_then(|later| later.offset)
-            .or(ends.get(partition).and_then(|end| end.offset));
-        start.offset < end
+        Some(start) < later.or(ends.get(partition))
     }))
 }

@@ -1,17 +1,20 @@
-//! Reads that a consumer alone does not offer: the ends of committed records, ranges of offsets, and the headers of batches.
+//! Reads that a consumer alone does not offer: the partitions of a topic and their offsets, ranges of offsets, and the headers of batches.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, StartPosition};
-use klamm_client::{Cluster, Error};
+use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_protocol::record::{BatchHeader, Batches};
 use klamm_protocol::{ErrorCode, Str};
+use tokio::time::sleep;
 
+use super::error::ServerError;
 use super::partition_group;
 
 /// As much as a query's consumer fetches of one partition.
@@ -20,61 +23,112 @@ const FETCH_BYTES: i32 = 512 << 10;
 /// A Fetch that returns only transaction markers does not end a poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
+/// The number of partitions and the id of a topic; `None` if it does not exist.
+pub(crate) async fn find_topic(admin: &Admin, topic: &Str) -> Result<Option<(i32, String)>, Error> {
+    match admin.topic(topic).await {
+        Ok(found) => Ok(Some((
+            i32::try_from(found.partitions.len()).unwrap_or(i32::MAX),
+            found.id.to_string(),
+        ))),
+        Err(Error::NoTopic { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The number of partitions and the id of a topic that exists, though not every broker may know it yet.
+pub(crate) async fn describe_topic(admin: &Admin, topic: &Str) -> Result<(i32, String), ServerError> {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    loop {
+        match find_topic(admin, topic).await? {
+            Some(found) => return Ok(found),
+            None if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+            None => return Err(Error::NoTopic { topic: topic.clone() }.into()),
+        }
+    }
+}
+
+/// An offset for each partition of a topic, except those that have no record as late as `spec` asks.
+pub(crate) async fn offsets_of(
+    admin: &Admin,
+    topic: &Str,
+    spec: TimeSpec,
+) -> Result<BTreeMap<TopicPartition, i64>, ServerError> {
+    let (partitions, _) = describe_topic(admin, topic).await?;
+    let requested = (0..partitions).map(|partition| ((topic.clone(), partition), spec));
+    let found = admin.offsets(&requested.collect()).await?.into_iter();
+    Ok(found
+        .filter_map(|(partition, found)| Some((partition, found.offset?)))
+        .collect())
+}
+
+/// One of the ends of a partition. The value is Kafka's isolation level.
+#[derive(Clone, Copy)]
+pub(crate) enum LogEnd {
+    HighWatermark = 0,
+    LastStable = 1,
+}
+
 /// The last stable offsets of a topic's first partitions. The high watermarks would make a reader wait for open transactions.
 pub(crate) async fn stable_ends(
     cluster: &Cluster,
     topic: &Str,
     partitions: i32,
 ) -> Result<BTreeMap<TopicPartition, i64>, Error> {
-    cluster
-        .retrying(|| try_stable_ends(cluster, topic, partitions))
-        .await
+    log_ends(cluster, &[(topic.clone(), partitions)], LogEnd::LastStable).await
 }
 
-async fn try_stable_ends(
+/// The ends of the first partitions of topics, each given with their number.
+pub(crate) async fn log_ends(
     cluster: &Cluster,
-    topic: &Str,
-    partitions: i32,
+    topics: &[(Str, i32)],
+    end: LogEnd,
 ) -> Result<BTreeMap<TopicPartition, i64>, Error> {
-    let mut by_leader: BTreeMap<i32, Vec<_>> = BTreeMap::new();
-    for partition_index in 0..partitions {
-        let latest = ListOffsetsPartition {
-            partition_index,
-            timestamp: -1,
-            ..Default::default()
-        };
-        by_leader
-            .entry(cluster.leader(topic, partition_index).await?)
-            .or_default()
-            .push(latest);
+    cluster.retrying(|| try_log_ends(cluster, topics, end)).await
+}
+
+async fn try_log_ends(
+    cluster: &Cluster,
+    topics: &[(Str, i32)],
+    end: LogEnd,
+) -> Result<BTreeMap<TopicPartition, i64>, Error> {
+    let mut by_leader: BTreeMap<i32, BTreeMap<Str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
+    for (topic, count) in topics {
+        for partition_index in 0..*count {
+            let leader = cluster.leader(topic, partition_index).await?;
+            let partitions = by_leader
+                .entry(leader)
+                .or_default()
+                .entry(topic.clone())
+                .or_default();
+            partitions.push(ListOffsetsPartition {
+                partition_index,
+                timestamp: -1,
+                ..Default::default()
+            });
+        }
     }
     let mut ends = BTreeMap::new();
-    for (leader, partitions) in by_leader {
+    for (leader, topics) in by_leader {
+        let topics = topics
+            .into_iter()
+            .map(|(name, partitions)| ListOffsetsTopic { name, partitions });
         let request = ListOffsetsRequest {
             replica_id: -1,
-            isolation_level: 1,
-            topics: vec![ListOffsetsTopic {
-                name: topic.clone(),
-                partitions,
-            }],
+            isolation_level: end as i8,
+            topics: topics.collect(),
             timeout_ms: 30_000,
         };
-        for found in cluster
-            .call(leader, &request)
-            .await?
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions)
-        {
-            if let Err(error) = Error::check(
-                || format!("looking up the end of {topic}"),
-                found.error_code,
-                None,
-            ) {
-                cluster.refresh(Some(std::slice::from_ref(topic)), false).await?;
-                return Err(error);
+        for topic in cluster.call(leader, &request).await?.topics {
+            for found in topic.partitions {
+                let what = || format!("looking up offsets of {}-{}", topic.name, found.partition_index);
+                if let Err(error) = Error::check(what, found.error_code, None) {
+                    cluster
+                        .refresh(Some(std::slice::from_ref(&topic.name)), false)
+                        .await?;
+                    return Err(error);
+                }
+                ends.insert((topic.name.clone(), found.partition_index), found.offset.max(0));
             }
-            ends.insert((topic.clone(), found.partition_index), found.offset);
         }
     }
     Ok(ends)

@@ -5,6 +5,7 @@
 //! keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -459,7 +460,7 @@ impl<'a> QueryExecutor<'a> {
                 self.may_spill |= scheduler.sorts() || merges_table;
             }
             if !scheduler.can_buffer() {
-                fetch_more(
+                let missed = fetch_more(
                     &mut scheduler,
                     &mut consumer,
                     &mut backfill,
@@ -468,6 +469,7 @@ impl<'a> QueryExecutor<'a> {
                     &mut self.schemas,
                 )
                 .await?;
+                self.tally.faults.note_missed(&self.id, missed).await;
             }
             if let Some(upstream) = &mut upstream {
                 scheduler.buffer_fetched(&mut self.state);
@@ -710,7 +712,8 @@ async fn reserve_for(row: &[Value], unsent: &Arc<Semaphore>) -> Option<OwnedSema
     Arc::clone(unsent).acquire_many_owned(bytes).await.ok()
 }
 
-/// Fetches more records. For a partition in `ends`, ignores the records from that offset on.
+/// Fetches more records. For a partition in `ends`, ignores the records from that offset on. Returns the offsets that the
+/// query misses.
 async fn fetch_more(
     scheduler: &mut InputScheduler,
     consumer: &mut Consumer,
@@ -718,7 +721,7 @@ async fn fetch_more(
     ends: &BTreeMap<TopicPartition, i64>,
     order: &EventTimeOrder,
     schemas: &mut SchemaCache,
-) -> Result<(), ServerError> {
+) -> Result<BTreeMap<TopicPartition, Range<i64>>, ServerError> {
     let end_of = |topic_partition: &TopicPartition| ends.get(topic_partition).copied().unwrap_or(i64::MAX);
     backfill.hold(&mut scheduler.partition_group, consumer);
     for (topic_partition, next) in consumer.positions() {
@@ -732,7 +735,7 @@ async fn fetch_more(
         IDLE_POLL_TIMEOUT
     };
     let mut records = consumer.poll(within).await?;
-    backfill.fill(consumer, &mut records).await?;
+    let missed = backfill.fill(consumer, &mut records).await?;
     let now_ms = unix_ms();
     for record in records {
         if record.offset < end_of(&(record.topic.clone(), record.partition)) {
@@ -753,7 +756,7 @@ async fn fetch_more(
     let checked_at_ms = partition_group.checked_at_ms(consumer);
     scheduler.set_clock(unix_ms());
     scheduler.set_checked(checked_at_ms);
-    Ok(())
+    Ok(missed)
 }
 
 /// The partitions of a query's sources, those of tables first, and where to begin in them.

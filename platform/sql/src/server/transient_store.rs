@@ -12,6 +12,8 @@ use crate::engine::{MemoryStore, StateStore};
 /// The most disk space of one push query.
 const DISK_BYTES_MAX: u64 = 8 << 30;
 
+const UNRESERVED_BYTES_MAX: usize = 128 << 10;
+
 pub(crate) enum TransientStore {
     Memory(MemoryStore),
     Disk(Box<SpilledStore>),
@@ -56,6 +58,14 @@ impl TransientStore {
             quota: dir.memtable_quota(),
             _folder: folder,
         }));
+        self.maintain()
+    }
+
+    /// Maintains a store whose memory nobody has reserved, and so moves it to the disk early.
+    pub(crate) fn keep_small(&mut self, dir: &StateDir) -> io::Result<()> {
+        if self.reserved_bytes() > UNRESERVED_BYTES_MAX {
+            self.spill(dir)?;
+        }
         self.maintain()
     }
 

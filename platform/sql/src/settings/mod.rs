@@ -42,6 +42,8 @@ pub(crate) struct QueryDefaults {
     pub lacks_cache: bool,
     /// Whether the formats of Protobuf write NULL as the zero of its type.
     pub writes_null_as_zero: bool,
+    /// Whether pull queries obey the tombstones that other producers write to an aggregate's topic.
+    pub obeys_foreign_tombstones: bool,
 }
 
 /// The grace period of a window or join that names none.

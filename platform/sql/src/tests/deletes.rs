@@ -186,7 +186,9 @@ fn a_delete_waits_for_each_query_after_those_before_it() {
         "CREATE STREAM a AS SELECT * FROM s; CREATE STREAM b AS SELECT * FROM a; CREATE STREAM unrelated AS SELECT * FROM a;
          CREATE TABLE r AS SELECT a.k, COUNT(*) FROM a JOIN b WITHIN 1 HOUR ON a.k = b.k GROUP BY a.k;",
     );
-    let upstream = driver.metastore.queries_upstream_of("R");
+    let upstream = driver
+        .metastore
+        .queries_upstream_of(driver.metastore.source("R").unwrap(), |_, _| true);
     assert_eq!(
         Vec::from_iter(upstream.iter().map(|query| &query.into)),
         ["A", "B", "R"]

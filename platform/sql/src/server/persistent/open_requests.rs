@@ -37,7 +37,9 @@ impl OpenRequests {
     }
 
     fn last_announced(&self) -> Option<i64> {
-        self.metastore.borrow().queries.get(&self.query)?.last_key_request
+        let metastore = self.metastore.borrow();
+        let requests = &metastore.queries.get(&self.query)?.key_requests;
+        requests.keys().next_back().copied()
     }
 
     pub(super) fn has_unread(&self) -> bool {
@@ -56,7 +58,12 @@ impl OpenRequests {
     /// The worker's last transaction must have ended.
     pub(super) async fn read(&mut self, cluster: &Cluster) -> Result<(), Error> {
         self.last_read = self.last_announced();
-        self.open = key_requests::load(cluster, &self.query).await?;
+        let metastore = Arc::clone(&self.metastore.borrow());
+        let query = metastore.queries.get(&self.query).into_iter();
+        let announced = query
+            .flat_map(|query| query.key_requests.values().copied())
+            .collect();
+        self.open = key_requests::load(cluster, &self.query, &announced).await?;
         Ok(())
     }
 

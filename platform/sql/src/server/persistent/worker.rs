@@ -319,10 +319,11 @@ impl<'a> Worker<'a> {
             && let Some(task) = active.task.as_mut().filter(|task| !task.is_unfinished())
             && let Some(open) = self.requests.take(id)
         {
-            let state = state_of(self.state_manager.stores.get_mut(&id), &mut none);
-            let mut result = task.apply_request(&open.request, unix_ms(), state);
             active.has_receipt = true;
             self.results.receipts.push(open.receipt);
+            let Some(request) = open.request else { continue };
+            let state = state_of(self.state_manager.stores.get_mut(&id), &mut none);
+            let mut result = task.apply_request(&request, unix_ms(), state);
             let order = active.scheduler.writer_order();
             self.results
                 .write(&mut result, None, order, &mut self.schemas)

@@ -14,15 +14,20 @@ use klamm_client::consumer::{ConsumedRecord, Consumer, StartPosition};
 use klamm_client::{Admin, Cluster, ConnectionPool, Error};
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str};
+use tokio::time::timeout;
 
-use super::copy_topic::{find_topic, read_progress, to_original};
+use super::copy_topic::{CopyProgress, read_progress, to_original};
 use crate::engine::Topology;
+use crate::server::error::ServerError;
 use crate::server::names::copy_topic;
 use crate::server::partition_group::{self, PartitionGroup};
 use crate::server::services::QueryServices;
-use crate::server::topic_reads::stable_ends;
+use crate::server::topic_reads::{find_topic, stable_ends};
 
 const FETCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A worker cannot stop while it looks for a copy, and statements wait for that.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Backfill {
     /// Has the server's rights. The reader's own consumer shows that it may read the table.
@@ -41,6 +46,7 @@ struct OffsetGap {
     is_wanted: bool,
     copy: TopicPartition,
     copy_end: i64,
+    progress: CopyProgress,
     consumer: Consumer,
     /// Where the last records began: in the table's partition, and in the copy.
     last_start: (i64, i64),
@@ -110,19 +116,29 @@ impl Backfill {
         &mut self,
         consumer: &mut Consumer,
         records: &mut Vec<ConsumedRecord>,
-    ) -> Result<BTreeMap<TopicPartition, Range<i64>>, Error> {
+    ) -> Result<BTreeMap<TopicPartition, Range<i64>>, ServerError> {
         let mut missed = BTreeMap::new();
         for (partition, offsets) in consumer.take_skipped() {
-            let mut is_missed = !(self.from_beginning.remove(&partition) && offsets.start == 0);
+            let is_beginning = self.from_beginning.remove(&partition) && offsets.start == 0;
+            let mut missing = (!is_beginning).then(|| offsets.clone());
+            let no_response =
+                |_| ServerError::Unavailable(format!("the copy of {} cannot be read", partition.0));
             if self.topics.contains(&partition.0)
-                && let Some((gap, is_complete)) = Box::pin(self.open_gap(&partition, offsets.clone())).await?
+                && let Some(gap) = timeout(OPEN_TIMEOUT, Box::pin(self.open_gap(&partition, offsets.clone())))
+                    .await
+                    .map_err(no_response)??
             {
-                is_missed &= !is_complete;
+                let start = if is_beginning {
+                    gap.progress.first_offset
+                } else {
+                    offsets.start
+                };
+                missing = gap.progress.unseen(&(start..offsets.end));
                 records.retain(|record| record.partition != partition.1 || record.topic != partition.0);
                 self.gaps.insert(partition.clone(), gap);
             }
-            if is_missed {
-                missed.insert(partition, offsets);
+            if let Some(missing) = missing {
+                missed.insert(partition, missing);
             } else {
                 consumer.take_reset(&partition);
             }
@@ -136,12 +152,12 @@ impl Backfill {
         Ok(missed)
     }
 
-    /// Returns `None` if the partition has no copy, and else also whether the copier has seen all of these offsets.
+    /// Returns `None` if the partition has no copy.
     async fn open_gap(
         &self,
         (topic, partition): &TopicPartition,
         offsets: Range<i64>,
-    ) -> Result<Option<(OffsetGap, bool)>, Error> {
+    ) -> Result<Option<OffsetGap>, Error> {
         let cluster = Cluster::connect_through(&self.pool).await?;
         let admin = Admin::new(cluster.clone());
         let copy = (copy_topic(topic), *partition);
@@ -163,38 +179,36 @@ impl Backfill {
         let Some(progress) = progress.filter(|progress| progress.belongs_to(&topic_id, &copy_id)) else {
             return Ok(None);
         };
-        let is_complete = progress.complete_from <= offsets.start && offsets.end <= progress.next_offset;
-        let gap = OffsetGap {
+        Ok(Some(OffsetGap {
             last_start: (offsets.start, 0),
             offsets,
             is_wanted: true,
             consumer: partition_group::consumer(&cluster, vec![(copy.clone(), StartPosition::Offset(0))]),
             copy,
             copy_end,
-        };
-        Ok(Some((gap, is_complete)))
+            progress,
+        }))
     }
 }
 
 impl OffsetGap {
-    /// Returns the next records, which are none only at the gap's end.
+    /// Returns the next records, if one poll finds any. The reader stays responsive while a long copy is scanned or has no leader.
     async fn read(&mut self, topic: &Str) -> Result<Vec<ConsumedRecord>, Error> {
         let mut records = Vec::new();
-        while records.is_empty() && !self.offsets.is_empty() {
-            self.last_start = (self.offsets.start, self.copy_position());
-            for record in self.consumer.poll(FETCH_TIMEOUT).await? {
-                let Some(record) = to_original(record, topic) else {
-                    continue;
-                };
-                let next = (record.offset + 1).clamp(self.offsets.start, self.offsets.end);
-                if self.offsets.contains(&record.offset) {
-                    records.push(record);
-                }
-                self.offsets.start = next;
+        self.last_start = (self.offsets.start, self.copy_position());
+        for record in self.consumer.poll(FETCH_TIMEOUT).await? {
+            let original = to_original(record, topic).filter(|original| !self.progress.is_lost(original));
+            let Some(record) = original.map(|original| original.record) else {
+                continue;
+            };
+            let next = (record.offset + 1).clamp(self.offsets.start, self.offsets.end);
+            if self.offsets.contains(&record.offset) {
+                records.push(record);
             }
-            if self.copy_position() >= self.copy_end {
-                self.offsets.start = self.offsets.end;
-            }
+            self.offsets.start = next;
+        }
+        if self.copy_position() >= self.copy_end {
+            self.offsets.start = self.offsets.end;
         }
         // The reader counts the records.
         self.consumer.release_memory();

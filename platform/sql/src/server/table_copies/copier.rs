@@ -20,17 +20,19 @@ use klamm_support::clock::until_tick;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::copy_topic::{CopyProgress, delete_copy, find_topic, read_progress, to_copy};
+use super::copy_order::CopyOrder;
+use super::copy_topic::{CopyProgress, OriginalRecord, delete_copy, read_progress, to_copy};
+use crate::catalog::DataSource;
 use crate::server::authorization::is_authorized;
 use crate::server::error::ServerError;
-use crate::server::layout::{create_internal, describe_topic};
+use crate::server::layout::create_internal;
 use crate::server::memory::MemoryReservation;
 use crate::server::names::copy_topic;
 use crate::server::partition_group;
 use crate::server::record_limits::{BYTES_MAX, CLEANUP_POLICY, MAX_MESSAGE_BYTES};
 use crate::server::services::QueryServices;
 use crate::server::thread_pool::{QUERY_POOL, RunPermit};
-use crate::server::topic_reads::stable_ends;
+use crate::server::topic_reads::{describe_topic, find_topic, stable_ends};
 
 /// Tombstones stay for a week, so that a query which was paused for days still gets them.
 const CONFIGS: [(&str, &str); 2] = [(CLEANUP_POLICY, "compact"), ("delete.retention.ms", "604800000")];
@@ -55,8 +57,10 @@ const FAILED_AFTER: Duration = Duration::from_secs(60);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The tables over one topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CopiedTables {
+    /// The first of them by name. Its times decide which change of a key is the latest, where offsets do not.
+    pub first: DataSource,
     /// Their owners, in stored form.
     pub owners: Vec<Option<String>>,
     /// Whether one of them is not a query's result. A result's topic is compacted, unless it existed before its query.
@@ -69,6 +73,8 @@ struct CopierStatus {
     has_begun: bool,
     /// Since when it has failed, and its last error.
     failure: Option<(Instant, String)>,
+    /// Whether the topic has deleted records before they were copied.
+    has_hole: bool,
 }
 
 /// The copier stops when its handle is dropped.
@@ -106,12 +112,26 @@ impl CopierHandle {
         Ok(CopierHandle { tables, stop, status })
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
+    /// Says what is wrong with the copy, and what to do. It leaves the error to the log, since that may quote records.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let topic = &self.tables.first.topic;
         let status = self.status.borrow();
-        status
+        if status
             .failure
             .as_ref()
             .is_some_and(|(since, _)| since.elapsed() >= FAILED_AFTER)
+        {
+            return Some(format!(
+                "The topic {topic} cannot be copied, so its tables lose their rows to its retention. The log has the reason, \
+                 such as an owner without READ. Copying goes on by itself once you have removed the cause."
+            ));
+        }
+        status.has_hole.then(|| {
+            format!(
+                "The topic {topic} has deleted records before they were copied, so its tables may lack rows or have outdated \
+                 ones. Drop its tables, declare them again, and write their rows to the topic again."
+            )
+        })
     }
 
     /// Waits for a while until the oldest records are copied. Returns the error if that fails.
@@ -172,10 +192,11 @@ impl TableCopier {
         }
     }
 
-    fn note_success(&self) {
+    fn note_success<'a>(&self, progress: impl IntoIterator<Item = &'a CopyProgress>) {
         self.status.send_replace(CopierStatus {
             has_begun: true,
             failure: None,
+            has_hole: progress.into_iter().any(|progress| progress.hole.is_some()),
         });
     }
 
@@ -202,7 +223,7 @@ impl TableCopier {
                 written => written?,
             }
         }
-        self.note_success();
+        self.note_success([]);
         Ok(())
     }
 
@@ -243,9 +264,12 @@ impl TableCopier {
         )))
     }
 
-    /// Takes over from any other node, and copies until the topic has another id or more partitions.
+    /// Takes over from any other node, and copies until the topic has another id, more partitions or other writers.
     async fn write_copy(&self, admin: &Admin, identity: &TopicIdentity) -> Result<(), ServerError> {
         let _memory = MemoryReservation::for_task().map_err(ServerError::Unavailable)?;
+        let mut order = CopyOrder::new(&self.services, &self.tables.first).await?;
+        // This can take long. If the other node were fenced already, it would take over again meanwhile.
+        Box::pin(order.catch_up(admin)).await?;
         let Some(mut writer) = RunPermit::take()
             .await
             .during(self.take_over(admin, identity))
@@ -253,16 +277,20 @@ impl TableCopier {
         else {
             return Ok(());
         };
+        Box::pin(order.catch_up(admin)).await?;
         let mut check_due = Instant::now() + until_tick(CHECK_INTERVAL);
-        loop {
+        while !order.is_outdated().await? {
             let began = Instant::now();
             let permit = RunPermit::take().await;
-            if let Err(error) = permit.during(writer.copy_until(began + COMMIT_INTERVAL)).await {
+            if let Err(error) = permit
+                .during(writer.copy_until(&mut order, began + COMMIT_INTERVAL))
+                .await
+            {
                 // If this fails too, the next copier's start aborts the transaction.
                 let _ = timeout(BACKOFF, writer.producer.abort()).await;
-                return Err(error.into());
+                return Err(error);
             }
-            self.note_success();
+            self.note_success(writer.committed.values());
             if writer.consumer.is_at_end() {
                 sleep_until((began + COMMIT_INTERVAL).min(check_due).into()).await;
                 let _ = timeout(
@@ -275,10 +303,11 @@ impl TableCopier {
                 check_due = Instant::now() + until_tick(CHECK_INTERVAL);
                 self.check_owners()?;
                 if find_topic(admin, &self.topic).await?.as_ref() != Some(identity) {
-                    return Ok(());
+                    break;
                 }
             }
         }
+        Ok(())
     }
 
     /// Returns `None` after deleting the copy of an earlier topic with the same name.
@@ -309,7 +338,7 @@ impl TableCopier {
             .values()
             .any(|progress| !progress.belongs_to(topic_id, &copy_id))
         {
-            delete_copy(admin, &self.topic).await?;
+            delete_copy(admin, &self.copy).await?;
             // Other brokers may still know the deleted topic.
             sleep(BACKOFF).await;
             return Ok(None);
@@ -317,23 +346,28 @@ impl TableCopier {
         if copy_partitions < *partitions {
             admin.create_partitions(&self.copy, *partitions).await?;
         }
-        let starts = (0..*partitions).map(|partition| {
-            let offset = committed
-                .get(&partition)
-                .map_or(0, |progress| progress.next_offset);
-            ((self.topic.clone(), partition), StartPosition::Offset(offset))
+        let progress = (0..*partitions).map(|partition| {
+            let progress = CopyProgress {
+                topic_id: topic_id.clone(),
+                copy_id: copy_id.clone(),
+                ..committed.get(&partition).cloned().unwrap_or_default()
+            };
+            (partition, progress)
+        });
+        let progress = BTreeMap::from_iter(progress);
+        let starts = progress.iter().map(|(partition, progress)| {
+            (
+                (self.topic.clone(), *partition),
+                StartPosition::Offset(progress.next_offset),
+            )
         });
         Ok(Some(CopyWriter {
             consumer: partition_group::consumer(cluster, starts.collect()),
             producer,
             copy: self.copy.clone(),
-            copy_id,
             topic_id: topic_id.clone(),
             partitions: *partitions,
-            complete_from: committed
-                .iter()
-                .map(|(partition, progress)| (*partition, progress.complete_from))
-                .collect(),
+            progress,
             committed,
         }))
     }
@@ -353,7 +387,8 @@ impl TableCopier {
     /// Returns when the copy has stood still behind its topic, or the topic has changed.
     async fn stand_by(&self, admin: &Admin, identity: &TopicIdentity) -> Result<(), Error> {
         let cluster = admin.cluster();
-        self.note_success();
+        // The node that writes reports any hole.
+        self.note_success([]);
         let mut earlier = None;
         while find_topic(admin, &self.topic).await?.as_ref() == Some(identity)
             && let Some((copy_partitions, _)) = find_topic(admin, &self.copy).await?
@@ -380,28 +415,49 @@ struct CopyWriter {
     consumer: Consumer,
     producer: TransactionalProducer,
     copy: Str,
-    copy_id: String,
     topic_id: String,
     partitions: i32,
     /// These two are by partition.
-    complete_from: BTreeMap<i32, i64>,
+    progress: BTreeMap<i32, CopyProgress>,
     committed: BTreeMap<i32, CopyProgress>,
 }
 
 impl CopyWriter {
     /// Copies in one transaction until the topic's end or the deadline.
-    async fn copy_until(&mut self, deadline: Instant) -> Result<(), Error> {
+    async fn copy_until(&mut self, order: &mut CopyOrder<'_>, deadline: Instant) -> Result<(), ServerError> {
         loop {
             let records = self.consumer.round(FETCH_TIMEOUT).await?;
             let mut topic_ids = self.consumer.topic_ids().iter();
             if let Some((topic, _)) = topic_ids.find(|(_, id)| id.to_string() != self.topic_id) {
-                return Err(Error::NoTopic { topic: topic.clone() });
+                return Err(Error::NoTopic { topic: topic.clone() }.into());
+            }
+            for ((topic, partition), offsets) in self.consumer.take_skipped() {
+                let progress = self.progress.entry(partition).or_default();
+                if progress.next_offset > 0 {
+                    tracing::warn!(
+                        "the offsets {offsets:?} of {topic}-{partition} were deleted before they were copied, so its tables may lack their changes"
+                    );
+                }
+                progress.skip(offsets);
             }
             let is_idle = records.is_empty();
             for record in records {
-                if let Some(copy) = to_copy(record, &self.copy, self.partitions) {
+                let progress = self.progress.entry(record.partition).or_default();
+                progress.move_to(record.offset);
+                progress.move_to(record.offset + 1);
+                let original = OriginalRecord {
+                    record,
+                    generation: progress.generation(),
+                };
+                if order.admit(&original).await?
+                    && let Some(copy) = to_copy(original, &self.copy, self.partitions)
+                {
                     self.producer.send(copy).await?;
                 }
+            }
+            order.maintain()?;
+            for ((_, partition), offset) in self.consumer.positions() {
+                self.progress.entry(partition).or_default().move_to(offset);
             }
             // The consumer's permit then covers the records for as long as the producer has them.
             self.producer.flush().await?;
@@ -413,29 +469,15 @@ impl CopyWriter {
                 let _ = timeout(FETCH_TIMEOUT, self.consumer.readable()).await;
             }
         }
-        for ((topic, partition), offsets) in self.consumer.take_skipped() {
-            if self.committed.contains_key(&partition) {
-                tracing::warn!(
-                    "the offsets {offsets:?} of {topic}-{partition} were deleted before they were copied, so its tables may lack their changes"
-                );
-            }
-            self.complete_from.insert(partition, offsets.end);
-        }
-        let positions = self.consumer.positions();
-        for ((_, partition), next_offset) in positions.into_iter().filter(|(_, offset)| *offset > 0) {
-            let progress = CopyProgress {
-                topic_id: self.topic_id.clone(),
-                copy_id: self.copy_id.clone(),
-                complete_from: self.complete_from.get(&partition).copied().unwrap_or(0),
-                next_offset,
-            };
-            if self.committed.get(&partition) != Some(&progress) {
+        for (partition, progress) in &self.progress {
+            let committed = self.committed.get(partition);
+            if committed.map_or(progress.next_offset > 0, |committed| committed != progress) {
                 self.producer
-                    .send(progress.to_record(&self.copy, partition))
+                    .send(progress.to_record(&self.copy, *partition))
                     .await?;
-                self.committed.insert(partition, progress);
+                self.committed.insert(*partition, progress.clone());
             }
         }
-        self.producer.commit().await
+        Ok(self.producer.commit().await?)
     }
 }

@@ -3,11 +3,14 @@
 //!
 //! ```text
 //! key 0            the progress, as JSON
-//! key 1, a key     the record's value and headers, and a last header: i64 offset | i64 timestamp | u8 is_tombstone
+//! key 1, a key     the record's value and headers, and a last header: i64 offset | i64 timestamp | u8 is_tombstone | u32 generation
 //! ```
+//!
+//! If the table's topic loses its last records, as in an unclean election, other records get their offsets. Those belong
+//! to the next *generation*.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::{Buf, BufMut, Bytes};
 use klamm_client::consumer::ConsumedRecord;
@@ -17,24 +20,27 @@ use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{ErrorCode, Str};
 use serde::{Deserialize, Serialize};
 
-use crate::server::names::copy_topic;
-use crate::server::topic_reads::read_ranges;
+use crate::server::topic_reads::{find_topic, read_ranges};
 
 const PROGRESS_KEY: &[u8] = &[0];
 const ROW_PREFIX: u8 = 1;
 const ORIGIN_HEADER: Str = Str::from_static("klamm.origin");
 
 /// How far one partition is copied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CopyProgress {
     /// The id of the table's topic.
     pub topic_id: String,
     /// The id of the topic that this record was written to.
     pub copy_id: String,
-    /// The copier has missed no record from this offset on.
-    pub complete_from: i64,
+    /// The records before this offset were gone when the copy began.
+    pub first_offset: i64,
+    /// Covers the later offsets that were deleted before they were copied.
+    pub hole: Option<Range<i64>>,
     pub next_offset: i64,
+    /// For each generation but the last, the offset from which the topic has lost its records.
+    pub cuts: Vec<i64>,
 }
 
 impl CopyProgress {
@@ -42,6 +48,41 @@ impl CopyProgress {
     /// standby, both topics have other ids, but the same offsets.
     pub(super) fn belongs_to(&self, topic_id: &str, copy_id: &str) -> bool {
         self.topic_id == topic_id || self.copy_id != copy_id
+    }
+
+    pub(super) fn generation(&self) -> u32 {
+        u32::try_from(self.cuts.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Notes that the copier goes on at this offset.
+    pub(super) fn move_to(&mut self, offset: i64) {
+        if offset < self.next_offset {
+            self.cuts.push(offset);
+        }
+        self.next_offset = offset;
+    }
+
+    /// Notes offsets that the topic has deleted before the copier came to them.
+    pub(super) fn skip(&mut self, offsets: Range<i64>) {
+        if self.next_offset == 0 {
+            self.first_offset = offsets.end;
+        } else {
+            self.hole = self.hole.take().into_iter().chain([offsets]).reduce(cover);
+        }
+    }
+
+    /// Covers those of these offsets that the copier has not seen.
+    pub(super) fn unseen(&self, offsets: &Range<i64>) -> Option<Range<i64>> {
+        let unseen = [0..self.first_offset, self.next_offset..i64::MAX];
+        let unseen = unseen.into_iter().chain(self.hole.clone());
+        let shared = unseen.map(|unseen| unseen.start.max(offsets.start)..unseen.end.min(offsets.end));
+        shared.filter(|shared| !shared.is_empty()).reduce(cover)
+    }
+
+    /// Whether the topic has lost this record of the copy, so that its offset may be that of another one.
+    pub(super) fn is_lost(&self, original: &OriginalRecord) -> bool {
+        let mut later_cuts = self.cuts.iter().skip(original.generation as usize);
+        later_cuts.any(|cut| *cut <= original.record.offset)
     }
 
     pub(super) fn to_record(&self, copy: &Str, partition: i32) -> ProducerRecord {
@@ -55,16 +96,29 @@ impl CopyProgress {
     }
 }
 
+fn cover(one: Range<i64>, other: Range<i64>) -> Range<i64> {
+    one.start.min(other.start)..one.end.max(other.end)
+}
+
+/// A record of the table's topic.
+#[derive(Debug, PartialEq)]
+pub(super) struct OriginalRecord {
+    pub record: ConsumedRecord,
+    pub generation: u32,
+}
+
 /// Returns the copy of a record; `None` if it has no key, and so is no row.
 ///
 /// Compaction removes a tombstone in the end. In a topic with several partitions, that would bring back the key's row in
 /// another partition, so the copy has an empty value there.
-pub(super) fn to_copy(record: ConsumedRecord, copy: &Str, partitions: i32) -> Option<ProducerRecord> {
+pub(super) fn to_copy(original: OriginalRecord, copy: &Str, partitions: i32) -> Option<ProducerRecord> {
+    let OriginalRecord { record, generation } = original;
     let key = [&[ROW_PREFIX], &record.key?[..]].concat();
     let mut origin = Vec::new();
     origin.put_i64(record.offset);
     origin.put_i64(record.timestamp_ms);
     origin.put_u8(record.value.is_none().into());
+    origin.put_u32(generation);
     let mut headers = record.headers;
     headers.push((ORIGIN_HEADER, Some(origin.into())));
     Some(ProducerRecord {
@@ -78,13 +132,14 @@ pub(super) fn to_copy(record: ConsumedRecord, copy: &Str, partitions: i32) -> Op
 }
 
 /// Returns the record of the table's topic that a record of its copy stands for, if there is one.
-pub(super) fn to_original(mut record: ConsumedRecord, topic: &Str) -> Option<ConsumedRecord> {
+pub(super) fn to_original(mut record: ConsumedRecord, topic: &Str) -> Option<OriginalRecord> {
     let key = record.key.filter(|key| key.first() == Some(&ROW_PREFIX))?;
     let mut origin = record.headers.pop()?.1?;
     let offset = origin.try_get_i64().ok()?;
     let timestamp_ms = origin.try_get_i64().ok()?;
     let is_tombstone = origin.try_get_u8().ok()? != 0;
-    Some(ConsumedRecord {
+    let generation = origin.try_get_u32().ok()?;
+    let record = ConsumedRecord {
         topic: topic.clone(),
         partition: record.partition,
         offset,
@@ -92,7 +147,8 @@ pub(super) fn to_original(mut record: ConsumedRecord, topic: &Str) -> Option<Con
         key: Some(key.slice(1..)),
         value: record.value.filter(|_| !is_tombstone),
         headers: record.headers,
-    })
+    };
+    Some(OriginalRecord { record, generation })
 }
 
 /// Returns the progress of the partitions that have any. `ends` are last stable offsets of the copy.
@@ -122,25 +178,12 @@ pub(super) async fn read_progress(
     Ok(found)
 }
 
-/// The number of partitions and the id of a topic; `None` if it does not exist.
-pub(super) async fn find_topic(admin: &Admin, topic: &Str) -> Result<Option<(i32, String)>, Error> {
-    match admin.topic(topic).await {
-        Ok(found) => Ok(Some((
-            i32::try_from(found.partitions.len()).unwrap_or(i32::MAX),
-            found.id.to_string(),
-        ))),
-        Err(Error::NoTopic { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Deletes the copy of a topic, if it has one.
-pub(crate) async fn delete_copy(admin: &Admin, topic: &str) -> Result<(), Error> {
-    let copy = copy_topic(topic);
-    if find_topic(admin, &copy).await?.is_none() {
+/// Deletes a copy, if it exists.
+pub(crate) async fn delete_copy(admin: &Admin, copy: &Str) -> Result<(), Error> {
+    if find_topic(admin, copy).await?.is_none() {
         return Ok(());
     }
-    for (_, deleted) in admin.delete_topics(&[copy]).await? {
+    for (_, deleted) in admin.delete_topics(std::slice::from_ref(copy)).await? {
         match deleted {
             // Another node was faster.
             Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {}
@@ -169,7 +212,11 @@ mod tests {
                 value: value.map(Bytes::from),
                 headers: vec![(ORIGIN_HEADER, None)],
             };
-            let copy = to_copy(record.clone(), &"copy".into(), partitions).unwrap();
+            let original = || OriginalRecord {
+                record: record.clone(),
+                generation: 3,
+            };
+            let copy = to_copy(original(), &"copy".into(), partitions).unwrap();
             assert_eq!(copy.value.is_none(), is_compacted_away);
             let stored = ConsumedRecord {
                 topic: copy.topic,
@@ -180,7 +227,51 @@ mod tests {
                 value: copy.value,
                 headers: copy.headers,
             };
-            assert_eq!(to_original(stored, &record.topic), Some(record));
+            assert_eq!(to_original(stored, &record.topic), Some(original()));
+        }
+    }
+
+    #[test]
+    fn a_copy_knows_the_offsets_that_it_lacks() {
+        let mut progress = CopyProgress::default();
+        progress.skip(0..10);
+        progress.move_to(20);
+        assert_eq!(progress.unseen(&(10..20)), None);
+        assert_eq!(progress.unseen(&(5..20)), Some(5..10));
+        assert_eq!(progress.unseen(&(10..25)), Some(20..25));
+        progress.skip(20..30);
+        progress.move_to(40);
+        assert_eq!(progress.unseen(&(10..40)), Some(20..30));
+        assert_eq!(progress.unseen(&(30..40)), None);
+    }
+
+    #[test]
+    fn only_the_records_behind_a_later_cut_are_lost() {
+        let mut progress = CopyProgress::default();
+        for offset in [1000, 500, 800, 700] {
+            progress.move_to(offset);
+        }
+        for (generation, offset, is_lost) in [
+            (0, 499, false),
+            (0, 500, true),
+            (1, 699, false),
+            (1, 700, true),
+            (2, 995, false),
+        ] {
+            let record = ConsumedRecord {
+                topic: "t".into(),
+                partition: 0,
+                offset,
+                timestamp_ms: 0,
+                key: None,
+                value: None,
+                headers: Vec::new(),
+            };
+            assert_eq!(
+                progress.is_lost(&OriginalRecord { record, generation }),
+                is_lost,
+                "{offset}"
+            );
         }
     }
 
@@ -189,8 +280,7 @@ mod tests {
         let progress = CopyProgress {
             topic_id: "topic".to_owned(),
             copy_id: "copy".to_owned(),
-            complete_from: 0,
-            next_offset: 1,
+            ..CopyProgress::default()
         };
         assert!(progress.belongs_to("topic", "copy"));
         assert!(progress.belongs_to("mirrored topic", "mirrored copy"));

@@ -5,13 +5,17 @@
 //!
 //! ```text
 //! key     0 7, the record's key
-//! value   a row with one entry as for LATEST_BY_OFFSET, whose value is NULL, or for a deletion the time of its expiry
+//! value   a row with one entry as for LATEST_BY_OFFSET, whose value is NULL, or for a deletion the time of its expiry;
+//!         for a tombstone of DELETE, TRUE comes before the entry
 //! ```
+//!
+//! DELETE waits for the rows on their way, and writes a tombstone to each partition that has the key. So its offset, and not
+//! its time, tells which rows of that partition it deletes.
 
 use super::order_plan::{InputOrder, InputPlan};
 use super::progress::WriterOrder;
-use crate::engine::{InputRecord, StateStore, Sweep, TableChange};
-use crate::function::by_offset::{RowOrder, value_of};
+use crate::engine::{InputRecord, StateStore, Sweep, TableChange, partition_of};
+use crate::function::by_offset::{RowOrder, SortedRow, value_of};
 use crate::server::store::DELETE_RETENTION_MS;
 use crate::value::{Value, decode_row, encode_row};
 
@@ -44,17 +48,38 @@ impl LatestChanges {
                 .stamp
                 .map_or(change.time_ms, |stamp| stamp.time_ms.min(change.time_ms)),
             clock_ms: now_ms,
-            sorted: None,
+            sorted: change.sorted_offset.map(|offset| SortedRow {
+                offset,
+                may_be_overtaken: false,
+            }),
         };
-        let latest = state.get(&key).and_then(|stored| entry_of(&stored));
-        if latest.is_some_and(|latest| order.precedes(RowOrder::of_entry(&latest))) {
-            return false;
+        let is_erasure = change.is_deletion && change.has_delete_header;
+        let stored = state.get(&key).and_then(|stored| decode_row(&stored));
+        if let Some((entry, erasure_mark)) = stored.as_deref().and_then(<[Value]>::split_last) {
+            let latest = RowOrder::of_entry(entry);
+            let has_offset_order = (is_erasure || !erasure_mark.is_empty())
+                && partition_of(order.sequence) == partition_of(latest.sequence);
+            let is_older = if has_offset_order {
+                let both = order.sorted.zip(latest.sorted);
+                both.is_some_and(|(own, latest)| own.offset < latest.offset)
+            } else {
+                order.precedes(latest)
+            };
+            if is_older {
+                return false;
+            }
         }
         let expiry_ms = change
             .is_deletion
             .then(|| now_ms.saturating_add(DELETE_RETENTION_MS));
         let entry = order.entry(&expiry_ms.map_or(Value::Null, Value::BigInt));
-        state.put(key, Some(encode_row(&[entry])));
+        let row = Vec::from_iter(
+            is_erasure
+                .then_some(Value::Boolean(true))
+                .into_iter()
+                .chain([entry]),
+        );
+        state.put(key, Some(encode_row(&row)));
         self.deleted += usize::from(change.is_deletion);
         true
     }
@@ -75,7 +100,7 @@ impl LatestChanges {
     }
 }
 
-/// Lets the copy for pull queries choose the same rows as a query of the table does.
+/// Lets the copies of a table choose the same rows as a query of the table does.
 pub(crate) struct TableReadOrder {
     plan: InputPlan,
     pub changes: LatestChanges,
@@ -105,4 +130,41 @@ impl TableReadOrder {
 
 fn entry_of(stored: &[u8]) -> Option<Value> {
     decode_row(stored)?.pop()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::MemoryStore;
+
+    #[test]
+    fn a_tombstone_of_delete_goes_by_its_offset_whatever_its_time() {
+        // Each change has an offset, a time, and whether it counts. The one at offset 1 is the tombstone.
+        for (sorts, changes) in [
+            (false, [(0, 50, true), (1, 20, true), (2, 10, true)]),
+            (true, [(1, 20, true), (0, 50, false), (2, 60, true)]),
+            (true, [(0, 5, true), (2, 10, true), (1, 20, false)]),
+        ] {
+            for input_order in [InputOrder::Mixed, InputOrder::Rekeyed] {
+                let mut latest = LatestChanges::default();
+                let mut state = MemoryStore::default();
+                for (offset, time_ms, counts) in changes {
+                    let change = TableChange {
+                        key: vec![1],
+                        is_deletion: offset == 1,
+                        has_delete_header: offset == 1,
+                        time_ms,
+                        sorted_offset: sorts.then_some(offset),
+                    };
+                    let order = WriterOrder {
+                        partition: 2,
+                        copied_from: (offset != 1).then_some(0),
+                        stamp: None,
+                    };
+                    let admitted = latest.admit(&change, order, input_order, 100, &mut state);
+                    assert_eq!(admitted, counts, "offset {offset} of {changes:?}");
+                }
+            }
+        }
+    }
 }

@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use klamm_client::{Admin, Cluster, ConnectionPool, Error};
 use klamm_protocol::Str;
-use klamm_protocol::ids::TopicPartition;
-use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_support::clock::unix_ms;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,6 +20,7 @@ use super::scheduler::{InputScheduler, SnapshotNeed};
 use super::stage::Stage;
 use crate::metastore::Metastore;
 use crate::server::services::QueryServices;
+use crate::server::topic_reads::{LogEnd, find_topic, log_ends};
 
 /// The bounds of the time between two snapshots. It grows while nothing moves.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -218,57 +217,16 @@ impl SnapshotReader {
             snapshot.groups.insert(group.clone(), progress.collect());
         }
         self.count_partitions().await?;
-        for is_written in [true, false] {
-            let ends = self.cluster.retrying(|| self.read_ends(is_written)).await?;
-            snapshot.ends.extend(ends);
+        // A query's committed output may lie behind the open transaction of another task.
+        let (written, others): (Vec<_>, Vec<_>) = self
+            .partitions
+            .clone()
+            .into_iter()
+            .partition(|(topic, _)| self.written.contains(topic));
+        for (topics, end) in [(written, LogEnd::HighWatermark), (others, LogEnd::LastStable)] {
+            snapshot.ends.extend(log_ends(&self.cluster, &topics, end).await?);
         }
         Ok((self, snapshot))
-    }
-
-    /// Reads the high watermarks of the topics that queries write, or the last stable offsets of the others. A query's
-    /// committed output may lie behind the open transaction of another task.
-    async fn read_ends(&self, is_written: bool) -> Result<BTreeMap<TopicPartition, i64>, Error> {
-        let mut by_leader: BTreeMap<i32, BTreeMap<Str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
-        for (topic, count) in &self.partitions {
-            for partition_index in (0..*count).filter(|_| self.written.contains(topic) == is_written) {
-                let leader = self.cluster.leader(topic, partition_index).await?;
-                let partitions = by_leader
-                    .entry(leader)
-                    .or_default()
-                    .entry(topic.clone())
-                    .or_default();
-                partitions.push(ListOffsetsPartition {
-                    partition_index,
-                    timestamp: -1,
-                    ..Default::default()
-                });
-            }
-        }
-        let mut ends = BTreeMap::new();
-        for (leader, topics) in by_leader {
-            let topics = topics
-                .into_iter()
-                .map(|(name, partitions)| ListOffsetsTopic { name, partitions });
-            let request = ListOffsetsRequest {
-                replica_id: -1,
-                isolation_level: i8::from(!is_written),
-                topics: topics.collect(),
-                timeout_ms: 30_000,
-            };
-            for topic in self.cluster.call(leader, &request).await?.topics {
-                for found in topic.partitions {
-                    let what = || format!("looking up offsets of {}-{}", topic.name, found.partition_index);
-                    if let Err(error) = Error::check(what, found.error_code, None) {
-                        self.cluster
-                            .refresh(Some(std::slice::from_ref(&topic.name)), false)
-                            .await?;
-                        return Err(error);
-                    }
-                    ends.insert((topic.name.clone(), found.partition_index), found.offset.max(0));
-                }
-            }
-        }
-        Ok(ends)
     }
 
     /// Looks up the partition counts that are not cached. The whole cache expires at once.
@@ -282,13 +240,10 @@ impl SnapshotReader {
             if self.partitions.contains_key(topic) {
                 continue;
             }
-            let count = match admin.topic(topic).await {
-                // A query upstream has not created its topics yet, or its source was deleted.
-                Err(Error::NoTopic { .. }) => continue,
-                found => found?.partitions.len(),
-            };
-            self.partitions
-                .insert(topic.clone(), i32::try_from(count).unwrap_or(i32::MAX));
+            // It is missing if a query upstream has not created its topics yet, or its source was deleted.
+            if let Some((count, _)) = find_topic(&admin, topic).await? {
+                self.partitions.insert(topic.clone(), count);
+            }
         }
         Ok(())
     }

@@ -617,7 +617,9 @@ impl InputScheduler {
             .plan
             .merges_table
             .then(|| table_change(&timed.record, input.plan.is_repartition, timed.time_ms));
-        change.flatten().is_none_or(|change| {
+        let sorted_offset = self.sorts().then_some(timed.record.offset);
+        change.flatten().is_none_or(|mut change| {
+            change.sorted_offset = sorted_offset;
             let order = input.writer_order(&timed.record);
             self.latest_changes
                 .admit(&change, order, input.plan.order, self.now_ms, state)
