@@ -5,8 +5,12 @@
 
 use super::types::{Operation, ResourceType};
 
-/// Every topic with this stem is reserved.
-const OWN_STEM: &str = "__klamm_";
+/// Every topic with one of these prefixes is reserved. Each has its stem.
+const PREFIXES: [(&str, &str); 2] = [
+    ("__klamm_", "__klamm_"),
+    // SQL copies the topics of tables there, and an ACL that denies such a topic does not name its copy.
+    ("_confluent-ksql-default_query_copy-", "_confluent-ksql-"),
+];
 
 /// Single topics, each with its stem.
 const NAMED: [(&str, &str); 12] = [
@@ -64,6 +68,11 @@ impl ReservedTopics {
 
     fn stem<'a>(&self, topic: &'a str) -> Option<&'a str> {
         let named = NAMED.into_iter().find(|(name, _)| *name == topic);
+        let by_prefix = || {
+            PREFIXES
+                .into_iter()
+                .find(|(prefix, _)| topic.starts_with(*prefix))
+        };
         let by_ending = || {
             let mut beginnings = CONFIG_ENDINGS
                 .iter()
@@ -71,8 +80,8 @@ impl ReservedTopics {
             Some(&topic[..beginnings.next()?.len() + "connect".len()])
         };
         named
+            .or_else(by_prefix)
             .map(|(_, stem)| stem)
-            .or_else(|| topic.starts_with(OWN_STEM).then_some(OWN_STEM))
             .or_else(by_ending)
             .or_else(|| self.extra.iter().any(|name| name == topic).then_some(topic))
     }

@@ -271,6 +271,11 @@ fn only_a_rule_with_its_stem_opens_a_reserved_topic() {
         ("connect-configs", "connect*", "connect-*"),
         ("docker-connect-configs", "docker-*", "docker-connect*"),
         ("__klamm_sessions", "__*", "__klamm_*"),
+        (
+            "_confluent-ksql-default_query_copy-salaries",
+            "_confluent*",
+            "_confluent-ksql-default_query_*",
+        ),
         ("_schemas", "_*", "_schemas"),
         ("workers", "work*", "workers"),
     ] {
