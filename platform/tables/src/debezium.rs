@@ -14,6 +14,9 @@ const UNCHANGED: [&str; 3] = [
 /// Klamm's connectors give this header to a record with a placeholder whose row a later record deletes or replaces.
 pub(crate) const SUPERSEDED_HEADER: &str = "__klamm.superseded";
 
+/// They give this one to a record whose placeholder is the user's own, which a table cannot find among the values.
+pub(crate) const CUSTOM_PLACEHOLDER_HEADER: &str = "__klamm.placeholder";
+
 /// The fields that the `source` of every connector has, and that tell an event from an application's own record.
 const SOURCE_FIELDS: [&str; 2] = ["connector", "ts_ms"];
 

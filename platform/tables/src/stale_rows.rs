@@ -11,6 +11,8 @@ pub(crate) struct StaleNotice {
     pub offsets: Vec<i64>,
     /// What has happened, as a clause.
     pub cause: String,
+    /// When its source wrote it, in milliseconds since 1970; 0 if that is unknown.
+    pub time_ms: i64,
 }
 
 impl StaleNotice {

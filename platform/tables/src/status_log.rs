@@ -7,6 +7,7 @@
 //! FOLDER@erase   empty JSON: a request of `klamm table erase`
 //! FOLDER@accept  empty JSON: a request of `klamm table sync --accept-differences`
 //! TOPIC@stale    a StaleNotice, as JSON, from a worker of Connect
+//! TOPIC@repeated the same, from any worker, for a table that began later or in another cluster
 //! NODE@key       the key of the catalog's tokens, as a JSON array
 //! ```
 
@@ -290,6 +291,13 @@ impl StatusLog {
                 self.stale_notices
                     .insert(folder, serde_json::from_slice(value).ok()?),
             ),
+            ("repeated", value) => {
+                let notice: StaleNotice = serde_json::from_slice(value?).ok()?;
+                let known = self.stale_notices.get(&folder);
+                if known.is_none_or(|known| known.time_ms <= notice.time_ms) {
+                    self.stale_notices.insert(folder, notice);
+                }
+            }
             ("key", None) => drop(self.token_keys.remove(&folder.parse::<i32>().ok()?)),
             ("key", Some(value)) => drop(
                 self.token_keys

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoints::Checkpoints;
 use crate::column_warnings::column_warnings;
 use crate::data_file::ParquetReader;
-use crate::debezium::{ChangeEvent, SUPERSEDED_HEADER, is_unchanged};
+use crate::debezium::{CUSTOM_PLACEHOLDER_HEADER, ChangeEvent, SUPERSEDED_HEADER, is_unchanged};
 use crate::error::TableError;
 use crate::head::{TableEnv, TableOwner};
 use crate::iceberg::IcebergTable;
@@ -355,6 +355,8 @@ impl Table {
             return Ok(());
         }
         let expected = event.map_or(ExpectedRow::Any, |event| self.expected_row(&event, record));
+        let has_header = |header: &str| record.headers.iter().any(|(name, _)| **name == *header);
+        self.has_new_placeholder |= has_header(CUSTOM_PLACEHOLDER_HEADER) && !has_header(SUPERSEDED_HEADER);
         if self.pending.is_empty() && unchanged.is_empty() {
             return self.write(Some((id, expected)), row.as_deref(), false);
         }
@@ -366,10 +368,7 @@ impl Table {
             expected,
             row,
             unchanged,
-            is_superseded: record
-                .headers
-                .iter()
-                .any(|(name, _)| **name == *SUPERSEDED_HEADER),
+            is_superseded: has_header(SUPERSEDED_HEADER),
         });
         match self.pending_size.0 >= PENDING_BYTES_MAX || self.pending_size.1 >= OLD_ROWS_MAX {
             true => self.apply_pending(),

@@ -32,8 +32,8 @@ def records_of(bootstrap, wanted=lambda topic: True):
         message = consumer.poll(0.2)
         if message is not None and not message.error():
             key, value = (part and json.loads(part) for part in (message.key(), message.value()))
-            # Debezium's names for its own run.
-            headers = [[name, text.decode()] for name, text in message.headers() or [] if ".context." not in name]
+            # Debezium's names for its own run, and Klamm's mark for its sinks.
+            headers = [[name, text.decode()] for name, text in message.headers() or [] if ".context." not in name and name != "__klamm.placeholder"]
             records[message.topic()].append({"key": key, "value": value, "headers": headers, "offset": message.offset()})
         elif message is not None and message.error().code() == KafkaError._PARTITION_EOF:
             topics.discard(message.topic())

@@ -5,11 +5,13 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 
 import pytest
 from test_connect import PLAIN, change_capture, eventually, postgres, produce  # noqa: F401 (a fixture)
+from test_sinks import copier, jdbc
 from two_sites import Site, as_in_manual
 from worker import Connect, Refused, read
 
@@ -23,7 +25,7 @@ def sites():
     with contextlib.ExitStack() as stack:
         both = []
         for _ in range(2):
-            both.append(Site(**{"klamm.connect.listeners": "http://127.0.0.1:0"}))
+            both.append(Site(**{"klamm.connect.listeners": "http://127.0.0.1:0", "klamm.table.listeners": ""}))
             stack.callback(both[-1].remove)
         yield both
 
@@ -119,6 +121,45 @@ def test_a_record_keeps_its_key_through_a_drill_a_switch_and_a_failover(sites, p
     second.kill()
     as_in_manual("failover.*--execute", first)
     assert write_and_replay(first, 2) == ["views 0", "views 1", "views@5 2"]
+
+
+def test_a_sink_and_a_later_table_stop_at_a_truncation_in_both_clusters(sites, postgres):
+    first, second = sites
+    topic = "stock.public.stock"
+
+    def ids():
+        return [int(number) for [number] in postgres.sql("SELECT id FROM stock_copy ORDER BY id")]
+
+    def stopped_at(site):
+        eventually(lambda: site.klamm("table", "list", check=False).count(" stopped "), 1)
+        task = Connect(site.url("connect")).wait_for("copy", "FAILED", trace="klamm.stale.rows.accepted")
+        return re.search(r"add (\S+) to", task["trace"])[1]
+
+    postgres.sql("CREATE TABLE stock (id int PRIMARY KEY); CREATE TABLE stock_copy (LIKE stock INCLUDING ALL); INSERT INTO stock VALUES (1), (2)")
+    first.klamm("topic", "create", topic, "--partitions", "2")
+    connect = Connect(first.url("connect"))
+    connect.ask("PUT", "/connectors/stock/config", change_capture(postgres, "stock", **{"table.include.list": "public.stock"}))
+    sink = PLAIN | copier("debezium", jdbc(postgres)) | {"topics": topic, "table.name.format": "stock_copy"}
+    connect.ask("PUT", "/connectors/copy/config", sink)
+    eventually(ids, [1, 2])
+    postgres.sql("TRUNCATE stock; INSERT INTO stock VALUES (3)")
+    connect.wait_for("copy", "FAILED", trace="klamm.stale.rows.accepted")
+    first.klamm("config", "set", "--topic", topic, "klamm.table=upsert")
+    entry = stopped_at(first)
+
+    as_in_manual("create", second, other=first)
+    as_in_manual("sync", second)
+    first.kill()
+    as_in_manual("failover.*--execute", second)
+    # The copied status says FAILED anyway, so a second sink shows that tasks stop here.
+    connect = Connect(second.url("connect"))
+    eventually(lambda: is_accepted(connect, "GET", "/connectors/copy"), True)
+    connect.ask("PUT", "/connectors/later/config", sink)
+    connect.wait_for("later", "FAILED", trace=f"add {entry} to")
+    assert (stopped_at(second), ids()) == (entry, [1, 2])
+    postgres.sql("TRUNCATE stock_copy")
+    connect.ask("PUT", "/connectors/copy/config", sink | {"klamm.stale.rows.accepted": entry})
+    eventually(ids, [3])
 
 
 def test_a_failover_to_the_first_cut_leaves_no_gap(sites, postgres):

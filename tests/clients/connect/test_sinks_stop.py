@@ -183,6 +183,21 @@ def test_a_copy_stops_at_a_dropped_partition_with_the_default_settings(servers):
     eventually(lambda: servers.ids("months_copy"), [2, 3])
 
 
+def test_a_notice_stops_no_sink_of_a_topic_that_was_created_again(servers):
+    sql = servers.postgres.sql
+    sql("CREATE TABLE again (id int PRIMARY KEY); CREATE TABLE again_copy (LIKE again INCLUDING ALL); INSERT INTO again VALUES (1), (2)")
+    topic = capture(servers, "again", {})
+    read(servers.klamm.bootstrap, topic, 2, more=0)
+    sql("TRUNCATE again; INSERT INTO again VALUES (3)")
+    read(servers.klamm.bootstrap, topic, 3, more=0)
+    servers.connect.ask("DELETE", "/connectors/again")
+    admin = AdminClient({"bootstrap.servers": servers.klamm.bootstrap})
+    admin.delete_topics([topic])[topic].result()
+    produce(servers.klamm.bootstrap, topic, [event("c", number) for number in range(4, 9)])
+    servers.put("again_copy", table_sink(servers, "debezium", topic, "again_copy"))
+    eventually(lambda: servers.ids("again_copy"), [4, 5, 6, 7, 8])
+
+
 def test_no_sink_stores_a_placeholder_and_none_stops_for_a_row_that_is_gone(servers):
     events = [event("c", 1, body="long"), event("u", 1, body=UNAVAILABLE)]
     for name, settings in servers.stores().items():
@@ -199,8 +214,24 @@ def test_no_sink_stores_a_placeholder_and_none_stops_for_a_row_that_is_gone(serv
     topic = capture(servers, "brief", {})
     read(servers.klamm.bootstrap, topic, 1, more=0)
     servers.put("brief_redis", servers.stores()["redis"] | {"topics": topic})
+    servers.put("brief_s3", servers.stores()["s3"] | {"topics": topic, "behavior.on.null.values": "ignore", "flush.size": 1})
     servers.postgres.sql("BEGIN; UPDATE brief SET views = 1; DELETE FROM brief; INSERT INTO brief VALUES (2, 0, ''); COMMIT")
     eventually(lambda: servers.redis.ask("KEYS", f"{topic}:*"), f"{topic}:2")
+    eventually(lambda: [row["body"] for row in servers.bucket.rows(topic) if row["views"] == 1], [None])
+
+
+def test_no_sink_stores_a_placeholder_of_the_users_own(servers):
+    sql = servers.postgres.sql
+    sql("""CREATE TABLE own (id int PRIMARY KEY, views int, body text); ALTER TABLE own ALTER body SET STORAGE EXTERNAL;
+        CREATE TABLE own_copy (LIKE own INCLUDING ALL); INSERT INTO own VALUES (1, 0, repeat('x', 10000))""")
+    lookup = {"type": "io.debezium.processors.reselect.ReselectColumnsPostProcessor", "reselect.columns.exclude.list": ".*"}
+    no_lookup = {"post.processors": "none"} | {f"post.processors.none.{name}": value for name, value in lookup.items()}
+    topic = capture(servers, "own", no_lookup | {"unavailable.value.placeholder": "same"})
+    read(servers.klamm.bootstrap, topic, 1, more=0)
+    servers.put("own_copy", table_sink(servers, "debezium", topic, "own_copy"))
+    sql("UPDATE own SET views = 1")
+    servers.failure("own_copy", "a placeholder in place of the large value")
+    assert sql("SELECT length(body) FROM own_copy") == [["10000"]]
 
 
 def captured(**fields):

@@ -9,6 +9,9 @@ pub const UNAVAILABLE: &str = "__debezium_unavailable_value";
 /// The header of a record with a placeholder whose row a later record deletes or replaces.
 pub const SUPERSEDED: &str = "__klamm.superseded";
 
+/// The header of a record whose placeholder is the user's own, which no sink can tell from a value.
+pub const CUSTOM_PLACEHOLDER: &str = "__klamm.placeholder";
+
 /// The placeholder within JSON that a converter has left as text.
 const UNAVAILABLE_JSON: &str = ":\"__debezium_unavailable_value\"";
 
@@ -30,24 +33,62 @@ pub enum PlaceholderHandling {
 }
 
 impl PlaceholderHandling {
-    /// The record if the sink is to get it; `None` if it is [`SUPERSEDED`].
+    /// The record if the sink is to get it. A copy skips a [`SUPERSEDED`] one. A sink that `keeps_log` would lose the
+    /// change of the other columns, so it gets null for the value, if the schema allows that.
     ///
     /// # Errors
     /// [`missing_value_error`].
-    pub(crate) fn admit(self, record: Record) -> Result<Option<Record>, ConnectError> {
+    pub(crate) fn admit(self, mut record: Record, keeps_log: bool) -> Result<Option<Record>, ConnectError> {
         if self == PlaceholderHandling::Passes {
             return Ok(Some(record));
+        }
+        let has_header = |header: &str| record.headers.iter().any(|(name, _)| &**name == header);
+        let is_superseded = has_header(SUPERSEDED);
+        let is_custom = has_header(CUSTOM_PLACEHOLDER);
+        if is_superseded && keeps_log {
+            clear_placeholders(record.value.schema.as_deref(), &mut record.value.value);
         }
         let value = &record.value.value;
         let is_whole = || {
             is_unavailable(value) || matches!(value, Value::String(text) if text.contains(UNAVAILABLE_JSON))
         };
         let field = field_with_placeholder(record.value.schema.as_deref(), value);
-        match field.or_else(|| is_whole().then_some("its value")) {
-            Some(_) if record.headers.iter().any(|(name, _)| &**name == SUPERSEDED) => Ok(None),
-            Some(field) if self == PlaceholderHandling::Rejects => Err(missing_value_error(field)),
+        match field.or_else(|| (is_custom || is_whole()).then_some("its value")) {
+            Some(_) if is_superseded && !keeps_log => Ok(None),
+            Some(field) if is_custom || self == PlaceholderHandling::Rejects => {
+                Err(missing_value_error(field))
+            }
             _ => Ok(Some(record)),
         }
+    }
+}
+
+/// Sets each optional field with a placeholder to null, at any depth.
+fn clear_placeholders(schema: Option<&Schema>, value: &mut Value) {
+    let in_field = |name: &str, schema: Option<&Schema>, value: &mut Value| {
+        if name == "after" || !is_unavailable(value) {
+            clear_placeholders(schema, value);
+        } else if schema.is_none_or(|schema| schema.optional) {
+            *value = Value::Null;
+        }
+    };
+    match value {
+        Value::Struct(values) => {
+            for (field, value) in schema.into_iter().flat_map(Schema::fields).zip(values) {
+                in_field(&field.name, Some(&field.schema), value);
+            }
+        }
+        Value::Map(entries) => {
+            for (key, value) in entries {
+                if let Value::String(name) = key {
+                    in_field(name, None, value);
+                }
+            }
+        }
+        Value::String(text) if text.contains(UNAVAILABLE_JSON) => {
+            *text = text.replace(UNAVAILABLE_JSON, ":null").into();
+        }
+        _ => {}
     }
 }
 
@@ -142,7 +183,7 @@ mod tests {
                 value: Data::bare(free_value(value.clone())),
                 ..Record::default()
             };
-            let error = PlaceholderHandling::Rejects.admit(record.clone()).err();
+            let error = PlaceholderHandling::Rejects.admit(record.clone(), false).err();
             assert_eq!(error.is_some(), expected.is_some(), "{value}");
             assert!(
                 error
@@ -151,8 +192,11 @@ mod tests {
             );
 
             record.headers.push((SUPERSEDED.into(), Data::default()));
-            let admitted = PlaceholderHandling::Rejects.admit(record).unwrap();
+            let admitted = PlaceholderHandling::Rejects.admit(record.clone(), false).unwrap();
             assert_eq!(admitted.is_none(), expected.is_some(), "{value}");
+            let logged = PlaceholderHandling::Rejects.admit(record, true).unwrap().unwrap();
+            let text = format!("{:?}", logged.value.value);
+            assert_eq!(text.contains(UNAVAILABLE), expected.is_none(), "{value}");
         }
     }
 }

@@ -3,8 +3,8 @@
 /// How the warning about a skipped truncation begins.
 pub const EMPTIED: &str = "a table was emptied, and its rows stay in the topic";
 
-/// The cause in a notice of stale rows after a TRUNCATE.
-pub const SKIPPED_TRUNCATION: &str = "its table was emptied or replaced, and the connector sends no truncate event without skipped.operations=none";
+/// The cause in a notice of stale rows after a TRUNCATE, or before a snapshot that replaces all rows.
+pub const SKIPPED_TRUNCATION: &str = "its table was emptied or replaced, or a migration may have changed its keys, and the connector sends no truncate event without skipped.operations=none";
 /// The cause for a table that has taken the name of another.
 pub const REPLACED_TABLE: &str =
     "its table was created again or not captured for a while, and has had no truncate event since";

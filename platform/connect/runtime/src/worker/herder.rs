@@ -63,6 +63,7 @@ pub(crate) async fn run(
     let mut running: BTreeMap<WorkUnit, RunningUnit> = BTreeMap::new();
     let mut member = Str::EMPTY;
     let mut repairing = Box::pin(shared.repair_statuses());
+    let mut keeping = Box::pin(shared.keep_notices());
     loop {
         let group_view = divided.borrow_and_update().clone();
         // The group has dropped this worker meanwhile, so others may have run its units and reported their statuses.
@@ -72,6 +73,7 @@ pub(crate) async fn run(
         tokio::select! {
             _ = stopped.changed() => break,
             never = &mut repairing => match never {},
+            never = &mut keeping => match never {},
             Ok(()) = divided.changed() => {}
             Ok(()) = read.changed() => {}
             Some(restart) = restarts.recv() => {
@@ -88,7 +90,7 @@ pub(crate) async fn run(
             }
         }
     }
-    drop(repairing);
+    drop((repairing, keeping));
     let ending: Vec<JoinHandle<()>> = running.into_values().map(end).collect();
     for work in ending {
         // The unit's shutdown timeout has already been applied.

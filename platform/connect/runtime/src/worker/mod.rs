@@ -15,6 +15,7 @@ mod herder;
 mod hosting;
 mod java;
 mod names;
+mod notice_upkeep;
 mod operations;
 mod options;
 pub(crate) mod owner;

@@ -22,7 +22,7 @@ use super::statuses::Statuses;
 use crate::ConnectError;
 use crate::connector::SourceOffsets;
 use crate::settings::RawConfig;
-use crate::stale_rows::{STATUS_PREFIX, StaleNotice, TRUNCATE_EVENT};
+use crate::stale_rows::{STATUS_PREFIX, StaleNotice, Telling};
 
 /// How long a request waits until its write was read back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,15 +132,8 @@ impl WorkerShared {
         let Some(notice) = StaleNotice::at_end_of(&self.cluster, topic, cause, unix_ms()).await? else {
             return Ok(());
         };
-        // A table reads the event itself. With one partition it applies it, so an earlier notice must not stop it.
-        if cause != TRUNCATE_EVENT {
-            notice.tell_tables(&self.cluster, &self.writer, topic).await?;
-        } else if notice.offsets.len() == 1 {
-            let void = StaleNotice {
-                offsets: Vec::new(),
-                ..notice.clone()
-            };
-            void.tell_tables(&self.cluster, &self.writer, topic).await?;
+        if let Some(notice) = notice.for_tables() {
+            (notice.tell_tables(&self.cluster, &self.writer, topic, Telling::First)).await?;
         }
         let record = (format!("{STATUS_PREFIX}{topic}:{cause}"), Some(json!(notice)));
         self.write_and_read_back(&self.options.statuses.name, vec![record])

@@ -26,7 +26,7 @@ use serde_json::{Value as Json, json};
 
 use super::counts::TaskCounts;
 use crate::settings::RawConfig;
-use crate::stale_rows::{STATUS_PREFIX, StaleNotice};
+use crate::stale_rows::{MOVED_SUFFIX, STATUS_PREFIX, StaleNotice};
 
 /// The setting in which a connector and its tasks store their owner.
 pub(crate) const OWNER: &str = "klamm.owner";
@@ -278,7 +278,9 @@ impl ClusterState {
             .and_then(|rest| rest.split_once(':'))
         {
             let notices = self.stale_notices.entry(topic.to_owned()).or_default();
+            let cause = cause.strip_suffix(MOVED_SUFFIX).unwrap_or(cause);
             match value.and_then(|value| StaleNotice::deserialize(value).ok()) {
+                Some(notice) if notices.get(cause).is_some_and(|known| !notice.replaces(known)) => None,
                 Some(notice) => notices.insert(cause.to_owned(), notice),
                 None => notices.remove(cause),
             };
@@ -330,6 +332,13 @@ impl ClusterState {
     /// Topics that a connector has used.
     pub(crate) fn topics(&self, connector: &str) -> impl Iterator<Item = &String> {
         self.topics.get(connector).into_iter().flatten()
+    }
+
+    pub(super) fn topics_with_notices(&self) -> Vec<klamm_protocol::Str> {
+        self.stale_notices
+            .keys()
+            .map(|topic| topic.clone().into())
+            .collect()
     }
 
     /// A topic's latest notice of stale rows for each cause.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::data::{Data, Record};
-use klamm_connect_runtime::placeholder::SUPERSEDED;
+use klamm_connect_runtime::placeholder::{CUSTOM_PLACEHOLDER, SUPERSEDED};
 use klamm_protocol::Str;
 
 use super::logged_columns::{PresentColumn, present_columns};
@@ -252,6 +252,11 @@ impl Reselection {
         if records[first..].last_mut().and_then(envelope::after).is_none() {
             return Ok(());
         }
+        if let Some(record) = records.last_mut().filter(|_| table.has_custom_placeholder()) {
+            record
+                .headers
+                .push((Str::from_static(CUSTOM_PLACEHOLDER), Data::default()));
+        }
         match self.failure.take().zip(self.plans.get(&id)) {
             None => drop(self.placeholders.entry(id).or_insert_with(|| column.to_owned())),
             Some((failure, plan)) => {
@@ -312,9 +317,9 @@ impl Reselection {
                 .all(|at| earlier.row[*at] != Cell::Unchanged)
             {
                 table.replace_row(&mut records[earlier.index], &earlier.row)?;
-                records[earlier.index]
-                    .headers
-                    .retain(|(name, _)| &**name != SUPERSEDED);
+                let is_complete = table.first_unavailable(&earlier.row).is_none();
+                let is_void = |name: &str| name == SUPERSEDED || (is_complete && name == CUSTOM_PLACEHOLDER);
+                records[earlier.index].headers.retain(|(name, _)| !is_void(name));
                 earlier.is_superseded = false;
                 (earlier.condition, earlier.fatal) = (None, None);
                 earlier.column = table

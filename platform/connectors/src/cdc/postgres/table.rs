@@ -275,6 +275,10 @@ impl CapturedTable {
         shown.map(|part| part.at)
     }
 
+    pub(crate) fn has_custom_placeholder(&self) -> bool {
+        self.database.placeholder != klamm_connect_runtime::placeholder::UNAVAILABLE.as_bytes()
+    }
+
     /// The first column that gets the placeholder in the record of a row.
     pub(crate) fn first_unavailable(&self, row: &Row) -> Option<&str> {
         let at = self

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_client::Admin;
 use klamm_client::consumer::ConsumedRecord;
-use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::{Str, Uuid};
 use klamm_support::clock::unix_ms;
 
 use super::SinkRunner;
@@ -54,6 +54,8 @@ pub(super) struct Barriers {
     pending: BTreeMap<Str, StaleNotice>,
     /// The partitions that have reached their notice.
     held: BTreeSet<TopicPartition>,
+    /// The id of each topic to which the task has had the notices moved.
+    moved: BTreeMap<Str, Uuid>,
 }
 
 impl Barriers {
@@ -67,6 +69,11 @@ impl Barriers {
 
     fn guards_copy(&self) -> bool {
         self.handling != TruncateHandling::NoCopy
+    }
+
+    /// Whether the sink keeps each record, so that no later one makes up for one that it skips.
+    pub(super) fn keeps_log(&self) -> bool {
+        matches!(self.handling, TruncateHandling::NoCopy | TruncateHandling::Stores)
     }
 
     /// Whether the task has to write its records without waiting for more.
@@ -166,6 +173,7 @@ impl SinkRunner<'_> {
         }
         let positions = self.consumer.positions();
         self.note_starts(&positions, polled).await?;
+        self.move_notices().await?;
         let topics = BTreeSet::from_iter(positions.keys().map(|(topic, _)| topic));
         let next = |topic: &Str| {
             Some((
@@ -220,7 +228,23 @@ impl SinkRunner<'_> {
         Ok(())
     }
 
-    /// The notices of a topic, without those of an earlier topic of its name.
+    /// Has the notices moved to topics with another id. The worker does that too, but the task could pass them before.
+    async fn move_notices(&mut self) -> Result<(), ConnectError> {
+        let shared = &self.context.shared;
+        let is_due = |(topic, id): &(&Str, &Uuid)| {
+            self.barriers.moved.get(*topic) != Some(*id)
+                && (shared.state().stale_notices(topic)).any(|notice| notice.topic_id != id.to_string())
+        };
+        let due = self.consumer.topic_ids().iter().filter(is_due);
+        let due = BTreeMap::from_iter(due.map(|(topic, id)| (topic.clone(), *id)));
+        if !due.is_empty() {
+            shared.move_notices(&Vec::from_iter(due.keys().cloned())).await?;
+            self.barriers.moved.extend(due);
+        }
+        Ok(())
+    }
+
+    /// The notices that name the id of a topic.
     fn notices_of(&self, topic: &Str) -> Vec<StaleNotice> {
         let id = self.consumer.topic_ids().get(topic);
         let state = self.context.shared.state();
@@ -298,10 +322,10 @@ mod tests {
 
     fn notice(cause: &str, offsets: &[i64]) -> StaleNotice {
         StaleNotice {
-            topic_id: String::new(),
             offsets: offsets.to_vec(),
             cause: cause.to_owned(),
             time_ms: offsets[0],
+            ..StaleNotice::default()
         }
     }
 

@@ -400,7 +400,7 @@ impl SinkRunner<'_> {
                 Ok(converted) if event.is_truncation => {
                     Ok(Box::pin(self.admit_truncation(consumed, converted)).await)
                 }
-                Ok(Ok(Some(record))) => Ok(self.placeholders.admit(record)),
+                Ok(Ok(Some(record))) => Ok(self.placeholders.admit(record, self.barriers.keeps_log())),
                 converted => converted,
             };
             let ends_task = match &converted {
