@@ -1,10 +1,13 @@
 //! Reads the file with a connector's settings. Its extension says whether it is JSON, YAML or properties.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use klamm_support::properties;
 use regex::Regex;
+use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::options::read_text;
 use crate::yaml_value::{self, YamlValue};
@@ -85,9 +88,37 @@ fn from_properties(text: &str, name: &str) -> Result<Value, String> {
     Ok(all.iter().map(|set| (&*set.name, set.value.trim_end())).collect())
 }
 
+/// Reads the members of a JSON object. Of two with one name the last would win, and publish what the first hides.
+struct UniqueMembers;
+
+impl<'a> Visitor<'a> for UniqueMembers {
+    type Value = BTreeMap<String, &'a RawValue>;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("a map")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        let mut members = BTreeMap::new();
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            if members
+                .insert(name.clone(), value)
+                .is_some_and(|earlier| earlier.get() != value.get())
+            {
+                return Err(M::Error::custom(format!("{name} is set twice")));
+            }
+        }
+        Ok(members)
+    }
+}
+
 fn from_json(text: &str) -> Result<Value, String> {
-    type Members<'a> = std::collections::BTreeMap<String, &'a serde_json::value::RawValue>;
-    let parse = |text| serde_json::from_str::<Members>(text).map_err(|error| error.to_string());
+    let parse = |text| {
+        let mut parser = serde_json::Deserializer::from_str(text);
+        let members = parser.deserialize_map(UniqueMembers);
+        let members = members.and_then(|members| parser.end().map(|()| members));
+        members.map_err(|error| error.to_string())
+    };
     let mut members = parse(text)?;
     if let Some(config) = members
         .get("config")
@@ -98,7 +129,7 @@ fn from_json(text: &str) -> Result<Value, String> {
         members = parse(config.get())?;
     }
     // A number keeps its digits: the password 1.10 is not 1.1.
-    let setting = |(name, value): (String, &serde_json::value::RawValue)| {
+    let setting = |(name, value): (String, &RawValue)| {
         let value = match serde_json::from_str(value.get()) {
             Ok(Value::Number(_)) | Err(_) => value.get().into(),
             Ok(other) => other,
@@ -198,6 +229,12 @@ mod tests {
         for (text, extension, words) in [
             (FLAT, "txt", "as YAML than as properties"),
             (FLAT, "json", "expected value"),
+            (r#"{"hide": "a", "hide": "b"}"#, "json", "hide is set twice"),
+            (
+                r#"{"config": {"hide": "a", "hide": "b"}}"#,
+                "json",
+                "hide is set twice",
+            ),
             ("connector.class=a.B\n", "yaml", "NAME: VALUE"),
             (
                 "connector.class: a.B\ntopics: [a, b]\n",

@@ -17,9 +17,11 @@ use axum::{Json as Body, Router};
 use klamm_client::admin::TimeSpec;
 use klamm_client::group::GroupProtocol;
 use klamm_client::{Admin, Cluster};
+use klamm_formats::json::raw;
 use klamm_http::audit::PendingChange;
 use klamm_http::{Account, BrokerAuth, PlatformService};
 use klamm_protocol::CollectMap;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value as Json, json};
 use tokio::sync::{Mutex, OnceCell};
 
@@ -391,6 +393,24 @@ async fn list(State(rest): RestState, user: User, Query(query): Query<Vec<(Strin
     }
 }
 
+/// Parses a request with settings. Of two members with one name the last would win, and publish what the first hides.
+fn parse_request(body: &RawValue) -> Result<Json, RestError> {
+    let mut objects = vec![(body.get(), true)];
+    while let Some((text, is_outer)) = objects.pop() {
+        let mut members = BTreeMap::new();
+        for (name, value) in raw::members(text).unwrap_or_default() {
+            objects.extend((is_outer && name == "config").then_some((value, false)));
+            if members
+                .insert(name.clone(), value)
+                .is_some_and(|earlier| earlier != value)
+            {
+                return Err(RestError::new(400, format!("{name:.200} is set twice")));
+            }
+        }
+    }
+    serde_json::from_str(body.get()).map_err(|error| RestError::new(400, error.to_string()))
+}
+
 /// Parses settings. Values may be JSON numbers or booleans; null removes a setting.
 fn parse_config(json: &Json) -> Result<BTreeMap<String, Option<String>>, RestError> {
     let wrong = || {
@@ -423,7 +443,8 @@ fn set(raw_config: BTreeMap<String, Option<String>>) -> RawConfig {
         .collect_map()
 }
 
-async fn create(State(rest): RestState, user: User, Body(request): Body<Json>) -> RestResult {
+async fn create(State(rest): RestState, user: User, Body(body): Body<Box<RawValue>>) -> RestResult {
+    let request = parse_request(&body)?;
     let settings = set(parse_config(&request["config"])?);
     let name = request["name"]
         .as_str()
@@ -475,8 +496,9 @@ async fn configure(
     State(rest): RestState,
     user: User,
     Path(name): NamePath,
-    Body(request): Body<Json>,
+    Body(body): Body<Box<RawValue>>,
 ) -> RestResult {
+    let request = parse_request(&body)?;
     let worker = rest.worker().await?;
     let is_new = worker
         .configure_as(user.as_deref(), &name, set(parse_config(&request)?), None)
@@ -489,7 +511,8 @@ async fn configure(
     Ok((status, Body(worker.info(&name)?)).into_response())
 }
 
-async fn patch(State(rest): RestState, Path(name): NamePath, Body(request): Body<Json>) -> RestResult {
+async fn patch(State(rest): RestState, Path(name): NamePath, Body(body): Body<Box<RawValue>>) -> RestResult {
+    let request = parse_request(&body)?;
     let worker = rest.worker().await?;
     worker.patch(&name, parse_config(&request)?).await?;
     json_response(worker.info(&name)?)
