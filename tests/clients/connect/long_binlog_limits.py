@@ -11,7 +11,7 @@ from client import eventually
 def test_warnings_about_stale_rows_outlast_a_restart_until_the_request_to_mend(db):
     db.sql(f"{TABLE}; CREATE TABLE `é` LIKE t; CREATE TABLE `ü` LIKE t; CREATE TABLE p (id int) PARTITION BY HASH (id) PARTITIONS 2")
     db.start()
-    db.sql(f"""DROP TABLE t; {TABLE}; CREATE TABLE _t_new LIKE t; RENAME TABLE t TO _t_old, _t_new TO t;
+    db.sql(f"""DROP TABLE t; {TABLE}; CREATE TABLE _t_gho LIKE t; RENAME TABLE t TO _t_del, _t_gho TO t;
         ALTER TABLE p TRUNCATE PARTITION p0; INSERT INTO t VALUES (1, 'x')""")
     db.changes(1)
     db.stop()

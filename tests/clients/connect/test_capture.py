@@ -238,7 +238,7 @@ def operations(klamm, prefix, table, count):
 
 def capture_database(connect, postgres, name):
     """Captures the database of that name with the default publication."""
-    settings = {"database.dbname": name, "table.include.list": "", "table.exclude.list": "public.private", "tombstones.on.delete": False}
+    settings = {"database.dbname": name, "table.include.list": "", "table.exclude.list": "(public.private)?", "tombstones.on.delete": False}
     capture(connect, postgres, name, **settings, **{"publication.autocreate.mode": "all_tables"})
     eventually(lambda: postgres.sql(f"SELECT active FROM pg_replication_slots WHERE slot_name = '{name}'"), [["t"]])
     connect.wait_for(name)

@@ -3,6 +3,8 @@
 # ruff: noqa: F811 (fixtures are imported, and named as arguments)
 
 import json
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import pytest
 from captured_tables import mariadb, only_mariadb, only_postgres, source  # noqa: F401
@@ -69,16 +71,42 @@ def test_a_pattern_that_misses_its_column_stops_the_connector_before_its_first_r
     source.sql(TABLE)
     with pytest.raises(Refused, match="(?s)400.*t.ssn hides nothing"):
         source.start({MASK: "t.ssn"})
-    for pattern, words in [("@.t.(a|snn)", "The table @.t has no such column"), ("@.typo.ssn", "no such table, while @.t has"), (r"t\..*", "whole of")]:
+    for pattern, words in [("@.t.(a|snn)", "The table @.t has no such column"), ("@.typo.ssn", "no such table, while @.t has"), (r"t\..*", "whole of"),
+                           (r".*\.snn", "matches no column"), (r"@.typo\..*", "matches no column")]:
         source.start({"column.exclude.list": pattern})
         source.fails(words)
-    source.start({MASK: "@.t.ssn,@.t.card.*,@.later.pin"})
-    source.warns("@.t.card.*, @.later.pin matches no column")
+    source.start({MASK: "@.t.ssn,(@.t.card)?,@.later.pin"})
+    source.warns("(@.t.card)?, @.later.pin matches no column")
     source.sql("ALTER TABLE t DROP ssn; INSERT INTO t VALUES (2, 'a')")
     assert source.events(2) == [("r", {"id": 1, "a": "a", "ssn": "*"}), ("c", {"id": 2, "a": "a"})]
     source.sql(f"CREATE TABLE later (id int PRIMARY KEY, pim text); INSERT INTO later VALUES (1, '{SECRET}')")
     source.fails("The table @.later has no such column")
     assert SECRET not in source.published()
+
+
+def test_a_misspelt_excluded_table_stops_the_connector_and_a_dropped_one_does_not(source):
+    source.sql(f"CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE TABLE cards AS SELECT '{SECRET}' AS pin")
+    source.start({"table.exclude.list": "@.card"})
+    source.fails("table.exclude.list: @.card excludes nothing")
+    source.start({"table.exclude.list": "@.cards,(@.later)?"})
+    source.events(1)
+    source.stop()
+    source.sql("DROP TABLE cards; INSERT INTO t VALUES (2)")
+    source.resume()
+    source.events(2)
+    assert SECRET not in source.published()
+
+
+def test_a_list_that_a_request_sets_twice_is_refused(pair):
+    _, connect = pair
+    connect.ask("GET", "/connectors")
+    settings = '{"column.exclude.list": "s.t.a", "column.exclude.list": "s.t.b"}'
+    for method, path, body in ("PUT", "/twice/config", settings), ("POST", "", f'{{"name": "twice", "config": {settings}}}'):
+        request = Request(f"{connect.address}/connectors{path}", body.encode(), {"Content-Type": "application/json"}, method=method)
+        with pytest.raises(HTTPError) as refusal:
+            urlopen(request)
+        with refusal.value as response:
+            assert (response.status, json.load(response)["message"]) == (400, "column.exclude.list is set twice")
 
 
 def test_a_hidden_key_stops_the_connector_unless_the_user_chooses_the_key(source):
@@ -107,7 +135,7 @@ def test_a_position_without_its_hidden_columns_goes_on_unless_a_rename_may_have_
         source.ask("PATCH", "/offsets", {"offsets": offsets})
 
     source.sql(TABLE)
-    source.start({MASK: r".*\.ssn"})
+    source.start({MASK: r"(.*\.ssn)?"})
     source.events(1)
     source.stop()
     store_as_0_6_0()

@@ -56,14 +56,29 @@ def test_converted_values_and_renamed_labels_reach_the_old_rows(source):
 
 
 @only_postgres
-def test_a_key_that_is_only_widened_needs_no_truncate_event(source):
-    source.sql("CREATE TABLE t (id smallint PRIMARY KEY); INSERT INTO t VALUES (1)")
+@pytest.mark.parametrize("key", ["id", "shop, id"])
+def test_a_key_that_is_only_widened_needs_no_truncate_event(source, key):
+    source.sql(f"CREATE TABLE t (id smallint, shop text, PRIMARY KEY ({key})); INSERT INTO t VALUES (1, 'a')")
     source.start({"skipped.operations": "none"})
     source.events(1)
     source.sql("ALTER TABLE t ALTER id TYPE int")
     source.events(2)
     source.sql("ALTER TABLE t ALTER id TYPE bigint USING id + 1000")
-    assert source.events(4) == [("r", {"id": 1}), ("r", {"id": 1}), ("t", None), ("r", {"id": 1001})]
+    assert [(operation, row and row["id"]) for operation, row in source.events(4)] == [("r", 1), ("r", 1), ("t", None), ("r", 1001)]
+
+
+@only_mariadb
+@pytest.mark.parametrize(("has_trigger", "expected"), [(True, "rrc"), (False, "rrtr")])
+def test_a_swap_keeps_the_rows_only_behind_the_triggers_of_a_migration(source, has_trigger, expected):
+    source.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    source.start({"skipped.operations": "none", "table.include.list": "@.t"})
+    source.events(2)
+    source.sql("CREATE TABLE _t_new LIKE t")
+    if has_trigger:
+        source.sql("""CREATE TRIGGER `pt_osc_@_t_del` AFTER DELETE ON `@`.`t` FOR EACH ROW
+            DELETE IGNORE FROM `@`.`_t_new` WHERE `@`.`_t_new`.`id` <=> OLD.`id`; INSERT INTO _t_new VALUES (2)""")
+    source.sql("INSERT INTO _t_new VALUES (1); RENAME TABLE t TO _t_old, _t_new TO t" + "; INSERT INTO t VALUES (3)" * has_trigger)
+    assert "".join(operation for operation, _ in source.events(len(expected))) == expected
 
 
 @pytest.mark.parametrize("migration", ["RENAME COLUMN id TO number", "DROP {key}, ADD PRIMARY KEY (id, v)"])
@@ -155,9 +170,9 @@ def test_names_that_match_nothing_are_reported(source):
     source.sql("CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 1)")
     source.start({"message.key.columns": "@.t:a,di"})
     source.fails("message.key.columns: @.t.di matches no column")
-    lists = {"table.exclude.list": "@.v", "snapshot.include.collection.list": "@.t,@.w", "column.include.list": "@.t.id,@.t.x", "message.key.columns": "@.y:id"}
+    lists = {"table.exclude.list": "(@.v)?", "snapshot.include.collection.list": "@.t,@.w", "column.include.list": "@.t.id,@.t.x", "message.key.columns": "@.y:id"}
     source.start(lists)
-    for setting, entry in zip(lists, ["@.v", "@.w", "@.t.x", "@.y.id"], strict=True):
+    for setting, entry in zip(lists, ["(@.v)?", "@.w", "@.t.x", "@.y.id"], strict=True):
         source.warns(f"{setting}: {entry} matches no")
     with pytest.raises(Refused, match=f"400.*{source.name}.z matches no captured table"):
         source.signal("t", "z")

@@ -74,7 +74,7 @@ class MigratedTable:
             self.may_alarm |= "varchar" in self.type_of(choice)
             # MySQL's connector sends a truncate event and a snapshot when the keys get another form.
             self.may_alarm |= choice == "day" and self.partitions > 1 and not self.source.is_postgres
-            # PostgreSQL's does so whenever a column of a composite key is rewritten.
+            # PostgreSQL's does so if it cannot tell that a rewrite has only widened the key.
             self.may_alarm |= choice in ("id", "day") and self.partitions > 1 and self.source.is_postgres
             self.source.sql(f"ALTER TABLE {self.name} {f'ALTER {choice} TYPE' if self.source.is_postgres else f'MODIFY {choice}'} {self.type_of(choice)}")
 

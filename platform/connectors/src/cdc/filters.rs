@@ -5,6 +5,15 @@ use klamm_connect_runtime::pattern::NameList;
 use klamm_connect_runtime::settings::Settings;
 use md5::{Digest, Md5};
 
+/// The remedy for a pattern that is meant to hide something, and matches nothing.
+pub(crate) const OPTIONAL_PATTERN: &str =
+    "Correct or remove the pattern. If it is for a name that may exist later, write it as (PATTERN)?";
+
+/// Whether a pattern may match nothing. The form `(PATTERN)?` matches the same names, also in Debezium.
+pub(crate) fn is_optional(pattern: &str) -> bool {
+    pattern.starts_with('(') && pattern.ends_with(")?")
+}
+
 /// An include list and its exclude list, of which at most one has entries.
 #[derive(Debug)]
 pub(crate) struct NameFilter {
@@ -95,6 +104,28 @@ impl CaptureFilters {
     /// The index of a table's pattern in `table.include.list`, which is the order of the initial snapshot.
     pub(crate) fn rank(&self, schema: &str, table: &str) -> Option<usize> {
         self.tables.included.position(&format!("{schema}.{table}"))
+    }
+
+    /// Checks the exclude lists against the names that exist. Call it only for new lists: an excluded table may be dropped.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] for an entry that excludes nothing.
+    pub(crate) fn check_exclusions(
+        &self,
+        containers: &[String],
+        tables: &[String],
+    ) -> Result<(), ConnectError> {
+        for (filter, names) in [(&self.containers, containers), (&self.tables, tables)] {
+            let mut unmatched = filter.excluded.unmatched(names).into_iter();
+            if let Some(pattern) = unmatched.find(|pattern| !is_optional(pattern)) {
+                return Err(ConnectError::Config(format!(
+                    "{}: {pattern:.200} excludes nothing that the user may see, so the connector stops before it publishes a \
+                     table by mistake. {OPTIONAL_PATTERN}",
+                    filter.excluded.setting()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Whether the lists leave no table out.

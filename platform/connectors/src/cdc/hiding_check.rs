@@ -1,13 +1,14 @@
 //! Finds the masks and exclusions that hide nothing. Pure.
 //!
 //! Such a pattern is mostly a mistake, and the column that it was meant for would be published. So it stops the task,
-//! unless it may be meant for a column that does not exist yet: then it only gets a warning.
+//! unless it is [optional](is_optional), or names a table that is not captured: then it only gets a warning.
 
 use std::collections::BTreeSet;
 
 use klamm_connect_runtime::ConnectError;
 use klamm_connect_runtime::pattern::{Regex, whole_in_any_case};
 
+use super::filters::{OPTIONAL_PATTERN, is_optional};
 use super::hiding::{HiddenAs, HidingRules};
 
 /// The remedy for a pattern that [`is_incomplete`].
@@ -109,6 +110,9 @@ fn column_names(captured: &[CheckedTable]) -> Vec<String> {
 
 /// What shows that a pattern without a match is a mistake.
 fn mistake(pattern: &str, captured: &[CheckedTable], existing: Option<&[String]>) -> Option<String> {
+    if is_optional(pattern) {
+        return None;
+    }
     let shown = || captured.iter().flat_map(CheckedTable::shown);
     let whole = compile(pattern)?;
     let matches_end = |(table, column): (&str, &str)| {
@@ -118,30 +122,39 @@ fn mistake(pattern: &str, captured: &[CheckedTable], existing: Option<&[String]>
     if is_incomplete(pattern) || shown().any(matches_end) {
         return Some(WHOLE_NAME.to_owned());
     }
+    // No later table shows that a wildcard is misspelt. It has to match once all tables are known.
+    let of_wildcard = (existing.is_some() && has_wildcard(pattern))
+        .then(|| format!("It matches no column of a captured table. {OPTIONAL_PATTERN}"));
     let pattern = pattern.replace("[.]", r"\.");
-    let (tables, columns) = split(&pattern)?;
-    let tables = compile(tables)?;
+    let parts = split(&pattern).and_then(|(tables, columns)| Some((compile(tables)?, columns)));
+    let Some((tables, columns)) = parts else {
+        return of_wildcard;
+    };
     let is_for_any_table = |table: &str| {
         let schema = table.split_once('.').map_or("", |(schema, _)| schema);
         tables.is_match(&format!("{schema}.q0q"))
     };
     let mut names = captured.iter().flat_map(|table| &table.names);
     if let Some(table) = names.find(|table| tables.is_match(table)) {
-        return (!has_wildcard(columns) && !is_for_any_table(table)).then(|| {
-            format!(
-                "The table {table} has no such column. Correct or remove the pattern. If a migration is going to add the \
-                 column, end the pattern with .*"
-            )
-        });
+        if has_wildcard(columns) || is_for_any_table(table) {
+            return of_wildcard;
+        }
+        return Some(format!(
+            "The table {table} has no such column. {OPTIONAL_PATTERN}"
+        ));
     }
-    if existing?.iter().any(|table| tables.is_match(table)) {
+    if existing?
+        .iter()
+        .any(|table| tables.is_match(table) && !is_for_any_table(table))
+    {
         return None;
     }
-    let columns = compile(columns).filter(|columns| !columns.is_match("q0q"))?;
-    let (table, column) = shown().find(|(_, column)| columns.is_match(column))?;
-    Some(format!(
-        "There is no such table, while {table} has the column {column}. Correct or remove the pattern, or create its table first"
-    ))
+    let columns = compile(columns).filter(|columns| !columns.is_match("q0q"));
+    let namesake = columns.and_then(|columns| shown().find(|(_, column)| columns.is_match(column)));
+    let of_table = |(table, column): (&str, &str)| {
+        format!("There is no such table, while {table} has the column {column}. {OPTIONAL_PATTERN}")
+    };
+    namesake.map(of_table).or(of_wildcard)
 }
 
 /// The parts of a pattern before and after the last dot that is no wildcard.
@@ -161,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_without_a_match_is_a_mistake_unless_it_may_be_for_a_later_column() {
+    fn a_pattern_without_a_match_is_a_mistake_unless_it_is_optional_or_for_another_table() {
         let captured = [CheckedTable {
             names: vec!["public.users".to_owned()],
             columns: vec![("id".to_owned(), None), ("ssn".to_owned(), None)],
@@ -180,9 +193,14 @@ mod tests {
             ("shop.public.users.ssn", Some("no such table")),
             ("public.staff.ssn", None),
             ("public.later.card", None),
-            ("public.users.card.*", None),
-            (r".*\.password", None),
-            (r"public\.\w+\.password", None),
+            ("public.users.card.*", Some("matches no column")),
+            (r".*\.snn", Some("matches no column")),
+            (".*snn", Some("matches no column")),
+            (r"public\.usres\..*", Some("matches no column")),
+            (r"public\.\w+\.password", Some("matches no column")),
+            (r"public\.staff\..*", None),
+            (r"(.*\.password)?", None),
+            ("(public.users.card)?", None),
         ] {
             let found = mistake(pattern, &captured, Some(&existing));
             assert_eq!(found.is_some(), expected.is_some(), "{pattern}: {found:?}");

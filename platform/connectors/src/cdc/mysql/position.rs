@@ -53,11 +53,39 @@ pub(crate) struct OffsetExtras {
     /// The thread ids of the last sessions that have logged a CREATE TEMPORARY TABLE, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub temporary_table_sessions: Vec<u32>,
+    /// The last tables that triggers of pt-online-schema-change keep equal to their originals, as `DATABASE.TABLE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub synced_copies: Vec<String>,
     /// Warnings for the user, oldest first. A repair request clears them.
     pub warnings: Vec<String>,
 }
 
+/// How many migrations of pt-online-schema-change may run at once.
+const SYNCED_COPIES_MAX: usize = 100;
+
 impl OffsetExtras {
+    /// Notes the copy of a migration, if `sql` creates the trigger by which pt-online-schema-change deletes its rows.
+    pub(crate) fn add_synced_copy(&mut self, sql: &str) {
+        let trigger = sql
+            .split_once("pt_osc_")
+            .filter(|(head, _)| head.contains("TRIGGER"));
+        let target =
+            trigger.and_then(|(_, body)| body.split_once("DELETE IGNORE FROM ")?.1.split_once(" WHERE "));
+        let Some((target, _)) = target else { return };
+        let copies = &mut self.synced_copies;
+        copies.push(target.trim().replace('`', ""));
+        copies.drain(..copies.len().saturating_sub(SYNCED_COPIES_MAX));
+    }
+
+    /// Forgets that a table is such a copy, and returns whether it was one.
+    pub(crate) fn take_synced_copy(&mut self, table: &TableId) -> bool {
+        let name = table.plain();
+        let copies = self
+            .synced_copies
+            .extract_if(.., |copy| copy.eq_ignore_ascii_case(&name));
+        copies.count() > 0
+    }
+
     /// Notes that a session logs the statements about its temporary tables.
     ///
     /// The session becomes the newest in the list, and the oldest ones beyond the limit are forgotten.

@@ -120,6 +120,17 @@ pub(crate) async fn prepare(
         server.sql_decoder.clone(),
     );
     changes.visible_tables = server.visible_tables().await?;
+    if changes.position.notes.lists != Some(common.filters.lists) {
+        let visible = || changes.visible_tables.iter();
+        let databases = visible()
+            .map(|table| table.schema.as_str())
+            .chain(super::options::BUILT_IN);
+        let named = visible().filter(|table| !table.name.is_empty());
+        common.filters.check_exclusions(
+            &Vec::from_iter(databases.map(str::to_owned)),
+            &Vec::from_iter(named.map(TableId::plain)),
+        )?;
+    }
     if is_repair_requested {
         changes.position.notes.warnings.clear();
         changes.position.keyless.clear_warning();

@@ -206,6 +206,11 @@ pub(crate) async fn table_names(connection: &mut Connection) -> Result<Vec<(Stri
     Ok(rows.iter().map(|row| (row.text(0), row.text(1) == "t")).collect())
 }
 
+pub(crate) async fn schema_names(connection: &mut Connection) -> Result<Vec<String>, PgError> {
+    let rows = connection.rows("SELECT nspname FROM pg_namespace").await?;
+    Ok(rows.iter().map(|row| row.text(0)).collect())
+}
+
 /// The name of the inserts publication. PostgreSQL cuts names off after 63 bytes.
 pub(crate) fn inserts_name(main: &str) -> String {
     match main.len() {

@@ -58,10 +58,10 @@ pub(crate) struct TableDigest {
     /// that, a sink adds it with that default.
     #[serde(rename = "u", skip_serializing_if = "BTreeSet::is_empty")]
     pub unsent: BTreeSet<usize>,
-    /// Its lowest key, if that is one integer that a migration may widen. Such a rewrite looks like one that shifts or
-    /// multiplies the keys, but leaves this one.
+    /// A digest of its lowest key, if that has an integer that a migration may widen. Such a rewrite looks like one that
+    /// shifts or multiplies the keys, but leaves this one.
     #[serde(rename = "l", skip_serializing_if = "Option::is_none")]
-    pub lowest_key: Option<i64>,
+    pub lowest_key: Option<u32>,
     /// Whether a check has dealt with a rewrite of its key. The log may still have changes with the earlier type.
     #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
     pub has_rewritten_key: bool,
@@ -120,9 +120,19 @@ impl TableDigest {
         self.file != before.file && self.version == before.version
     }
 
-    /// Whether the column at this index has the same type.
-    pub(crate) fn keeps_type(&self, before: &TableDigest, at: usize) -> bool {
-        self.types.get(at) == before.types.get(at)
+    /// Whether integers of its key have got a wider type, in a transaction that has left the rest of the key alone.
+    pub(crate) fn has_widened_key(&self, before: &TableDigest, columns: &[CatalogColumn]) -> bool {
+        let key = columns.iter().enumerate().filter(|(_, column)| column.is_key);
+        let (kept, retyped): (Vec<_>, Vec<_>) =
+            key.partition(|(at, _)| self.types.get(*at) == before.types.get(*at));
+        let is_widened = |(at, column): &(usize, &CatalogColumn)| {
+            let known = before.types.get(*at).copied().map(u32::from);
+            matches!(
+                (known, column.type_oid),
+                (Some(oid::INT2 | oid::INT4), oid::INT4 | oid::INT8)
+            ) && kept.iter().all(|(_, other)| other.version != column.version)
+        };
+        !retyped.is_empty() && retyped.iter().all(is_widened) && !self.has_other_key(before)
     }
 
     /// Whether the keys of its records have other fields.

@@ -91,11 +91,18 @@ impl Migrations {
                 .as_ref()
                 .is_some_and(|all| all.get(&id).is_some_and(|own| own.rows != 0));
             // That key gets into the offsets, so it has to be published and not hidden. Only an index finds it quickly.
-            let key = integer_key(&columns)
-                .filter(|_| has_index && id == captured && digest.file != 0 && !is_filtered)
-                .filter(|(at, ..)| !hidden.hides(&options.common.hiding, id, table, &columns[*at]));
-            if let Some((_, name, oid::INT2 | oid::INT4)) = key {
-                narrow_keys.push((id, *table, name.to_owned()));
+            let key_columns = || columns.iter().filter(|column| column.is_key);
+            let shown_name = |column: &CatalogColumn| {
+                let is_shown =
+                    column.is_always_sent && !hidden.hides(&options.common.hiding, id, table, column);
+                column.name.clone().filter(|_| is_shown)
+            };
+            let key: Option<Vec<String>> = key_columns().map(shown_name).collect();
+            let key = key.filter(|_| has_index && id == captured && digest.file != 0 && !is_filtered);
+            if let Some(key) = &key
+                && key_columns().any(|column| matches!(column.type_oid, oid::INT2 | oid::INT4))
+            {
+                narrow_keys.push((id, *table, key.clone()));
             }
             if let Some(known) = before.digests.tables.get(&id) {
                 let labels = found.enums.of_table(id);
@@ -112,11 +119,10 @@ impl Migrations {
                 digest.has_rewritten_key = known.has_rewritten_key || migration == Some(Migration::Rekeyed);
                 if migration != Some(Migration::Rekeyed) {
                     digest.lowest_key = known.lowest_key;
-                } else if let Some((at, name, _)) = key
-                    && !digest.keeps_type(known, at)
-                    && !digest.has_other_key(known)
-                    && known.lowest_key.is_some_and(|lowest| lowest != 0)
-                    && server::lowest_key(connection, id, table, name, digest.file).await? == known.lowest_key
+                } else if let Some(key) = &key
+                    && digest.has_widened_key(known, &columns)
+                    && known.lowest_key.is_some()
+                    && server::lowest_key(connection, id, table, key, digest.file).await? == known.lowest_key
                 {
                     migration = Some(Migration::Rewritten);
                 }
@@ -130,9 +136,9 @@ impl Migrations {
         // The tables take turns, since the row with the lowest key may be deleted.
         let first = usize::try_from(unix_us() / 1000).unwrap_or(0) % narrow_keys.len().max(1);
         narrow_keys.rotate_left(first);
-        for (id, table, column) in narrow_keys.into_iter().take(KEY_QUERIES_MAX) {
+        for (id, table, key) in narrow_keys.into_iter().take(KEY_QUERIES_MAX) {
             if let Some(digest) = current.digests.tables.get_mut(&id) {
-                let lowest = server::lowest_key(connection, id, table, &column, digest.file).await?;
+                let lowest = server::lowest_key(connection, id, table, &key, digest.file).await?;
                 digest.lowest_key = lowest.or(digest.lowest_key);
             }
         }
@@ -237,16 +243,4 @@ impl Migrations {
         }
         Ok(self.notices)
     }
-}
-
-/// The index, the name and the type of a table's key, if that is one column of integers.
-fn integer_key(columns: &[CatalogColumn]) -> Option<(usize, &str, u32)> {
-    let mut key = columns.iter().enumerate().filter(|(_, column)| column.is_key);
-    let (at, column) = key.next().filter(|_| key.next().is_none())?;
-    let is_integer = column.is_always_sent && [oid::INT2, oid::INT4, oid::INT8].contains(&column.type_oid);
-    Some((
-        at,
-        column.name.as_deref().filter(|_| is_integer)?,
-        column.type_oid,
-    ))
 }

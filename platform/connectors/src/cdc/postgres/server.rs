@@ -352,27 +352,41 @@ pub(crate) async fn has_rows_from_before_its_file(
     }
 }
 
-/// The lowest value in an indexed column of integers; `None` if the table is empty, cannot be read at once, or no longer has
-/// this file.
+/// A digest of the lowest key of a table that has this file. `None` if no index has just these columns, the table is
+/// empty or locked, or a part of that key is 0, which stays the same if it is multiplied.
 pub(crate) async fn lowest_key(
     connection: &mut Connection,
     id: u32,
     table: &TableId,
-    column: &str,
+    columns: &[String],
     file: u32,
-) -> Result<Option<i64>, PgError> {
+) -> Result<Option<u32>, PgError> {
+    let mut ordered = columns.to_vec();
+    if columns.len() > 1 {
+        // In another order than that of the index, the query would read the whole table.
+        let query = format!(
+            "SELECT attname FROM pg_index, unnest((indkey::int2[])[0:indnkeyatts - 1]) WITH ORDINALITY k (n, place), \
+             pg_attribute WHERE indrelid = {id} AND indisprimary AND attrelid = {id} AND attnum = n ORDER BY place"
+        );
+        ordered = Vec::from_iter(connection.rows(&query).await?.iter().map(|row| row.text(0)));
+        if ordered.len() != columns.len() || !ordered.iter().all(|name| columns.contains(name)) {
+            return Ok(None);
+        }
+    }
+    let list = Vec::from_iter(ordered.iter().map(|name| quoted(name))).join(", ");
     let query = format!(
-        "SET LOCAL lock_timeout = '20ms'; SELECT min({}), pg_relation_filenode({id}) FROM ONLY {}",
-        quoted(column),
+        "SET LOCAL lock_timeout = '20ms'; SET LOCAL statement_timeout = '1s'; \
+         SELECT {list}, pg_relation_filenode({id}) FROM ONLY {} ORDER BY {list} LIMIT 1",
         table.quoted()
     );
     let row = match connection.rows(&query).await {
         Err(error) if error.code().is_some() => None,
         rows => rows?.pop(),
     };
-    Ok(row
-        .filter(|row| row.text(1) == file.to_string())
-        .and_then(|row| row.text(0).parse().ok()))
+    let row = row.filter(|row| row.text(columns.len()) == file.to_string());
+    let key = row.map(|row| Vec::from_iter((0..columns.len()).map(|at| row.text(at))));
+    let key = key.filter(|key| key.iter().all(|part| part != "0"));
+    Ok(key.map(|key| crate::cdc::filters::digest(&key.join("\0"))))
 }
 
 /// A query for the type below any number of domains.

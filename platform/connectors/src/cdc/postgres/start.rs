@@ -11,7 +11,7 @@ use klamm_connect_runtime::topic_warnings::{
 };
 use serde_json::Value as Json;
 
-use super::catalog::tables_changed_error;
+use super::catalog::{self, tables_changed_error};
 use super::gap::{self, Gap, MisnamedChange, Publication, SlotState};
 use super::hidden::HiddenColumns;
 use super::locks::{self, Outcome};
@@ -56,6 +56,19 @@ pub(crate) async fn prepare(
     for (partition, _) in positions.signals() {
         pending_offsets.set(partition.clone(), Json::Null);
     }
+    let mut before = positions
+        .get(&options.publication_partition())
+        .and_then(Publication::from_json);
+    let filters = &options.common.filters;
+    // A connector that only takes a snapshot stores no lists.
+    let known_lists = before.as_ref().and_then(|before| before.lists);
+    let has_new_lists =
+        known_lists != Some(filters.lists) && (options.common.streams_changes || stored.is_none());
+    if has_new_lists && !filters.is_all() {
+        let names = catalog::table_names(connection).await?;
+        let names = Vec::from_iter(names.into_iter().map(|(name, _)| name));
+        filters.check_exclusions(&catalog::schema_names(connection).await?, &names)?;
+    }
     let mut hidden = HiddenColumns::load(options, positions);
     if !options.common.streams_changes {
         let warnings = hidden.review(options, connection, tables).await?;
@@ -82,9 +95,6 @@ pub(crate) async fn prepare(
     let slot = server::find_slot(connection, &options.slot).await?;
     let history = server::history(address).await?;
     let current = server::publication(connection, &options.publication, tables).await?;
-    let mut before = positions
-        .get(&options.publication_partition())
-        .and_then(Publication::from_json);
     if let (Some(position), Some(before), Some(current)) = (&mut stored, &mut before, &current) {
         gap::follow_upgrade(position, before, current, &history, slot);
     }

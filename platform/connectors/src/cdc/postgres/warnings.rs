@@ -104,9 +104,8 @@ async fn of_lists(
     tables: &[(u32, TableId)],
 ) -> Result<Vec<String>, PgError> {
     let common = &options.common;
-    let schemas = connection.rows("SELECT nspname FROM pg_namespace").await?;
     let mut names = ExistingNames {
-        containers: schemas.iter().map(|row| row.text(0)).collect(),
+        containers: catalog::schema_names(connection).await?,
         captured: tables.iter().map(|(_, table)| table.plain()).collect(),
         ..ExistingNames::default()
     };

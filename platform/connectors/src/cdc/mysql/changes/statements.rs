@@ -68,7 +68,10 @@ impl ChangeProcessor {
             return Ok(());
         };
         match statement {
-            Statement::Harmless => return Ok(()),
+            Statement::Harmless => {
+                self.position.notes.add_synced_copy(&sql);
+                return Ok(());
+            }
             Statement::CreateTemporary => {
                 self.position.notes.add_temporary_table_session(query.thread);
                 return Ok(());
@@ -91,6 +94,10 @@ impl ChangeProcessor {
             let is_uncertain = query.has_failed
                 || (event.is_of_session()
                     && self.may_concern_temporary_table(query.thread, &statement, lookups)?);
+            if let Statement::Create { table, .. } = &statement {
+                // The triggers were for an earlier table of this name, whose migration was cancelled.
+                self.position.notes.take_synced_copy(table);
+            }
             let migrated = self.migrated_tables(&statement);
             for effect in self.apply(options, &statement, (query.collations.1, is_uncertain), facts) {
                 self.effect(options, &sql, effect.clone(), records)?;
@@ -323,9 +330,11 @@ impl ChangeProcessor {
     /// Queues a snapshot of a table that has received rows which were not logged under its name.
     fn handle_filled_table(&mut self, options: &MySqlOptions, table: &TableId, from: Option<&TableId>) {
         // gh-ost and pt-online-schema-change have kept their copy equal to the table that it replaces. A snapshot that is
-        // older than the swap may have read that copy, unfinished.
-        let is_copy =
-            from.is_some_and(|from| originals(from, &["_gho", "_new"]).any(|original| original == *table));
+        // older than the swap may have read that copy, unfinished. People use the ending `_new` too, so that needs triggers.
+        let is_copy = from.is_some_and(|from| {
+            let is_named = |ending| originals(from, &[ending]).any(|original| original == *table);
+            is_named("_gho") || (is_named("_new") && self.position.notes.take_synced_copy(from))
+        });
         let is_early = is_before(
             &self.position.binlog.at,
             self.position.notes.copied_until.as_ref(),
