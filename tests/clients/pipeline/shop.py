@@ -16,6 +16,10 @@ DATABASE = "shop"
 TABLES_MAX = 6
 PAUSE_SECONDS = 0.4
 WRITES_PER_MIGRATION = 6
+# No write deletes this row, or goes below it.
+LOWEST_ID = -1
+# After a migration with this statement, the topic may get the table's rows again.
+SNAPSHOT = "INSERT INTO journal.snapshots (relation) VALUES ('{}')"
 JOURNAL = """
 CREATE SCHEMA journal;
 CREATE TABLE journal.events (position bigserial PRIMARY KEY, relation text, op text, id bigint, version int);
@@ -68,10 +72,13 @@ class Shop:
         self.load = None
         postgres.primary.sql(f"CREATE DATABASE {DATABASE}")
 
-    def start(self):
+    def create(self):
+        """Only this first table gets a wider key. A capture can tell that from shifted keys only by a lowest key that it has seen."""
         with self.connect() as connection:
             connection.execute(JOURNAL)
-            connection.execute(self._create())
+            connection.execute(self._create(LOWEST_ID))
+
+    def start(self):
         self.load = ThreadPoolExecutor(1).submit(self._work)
 
     def connect(self):
@@ -113,27 +120,26 @@ class Shop:
             UPDATE {table.name} SET {", ".join([f"version = {next(self.numbers)}", *changes])} WHERE id IN ({inserted}, {updated});
             DELETE FROM {table.name} WHERE id = {deleted}"""
 
-    def _create(self):
+    def _create(self, *more_ids):
         """The table's first changes are in the transaction that creates it."""
         table = Table(f"t{next(self.numbers)}", {"name": ["'first'"], "views": ["1"]})
         return f"""CREATE TABLE {table.name} (id int PRIMARY KEY, version int NOT NULL, name text NOT NULL, views int NOT NULL);
             CREATE TRIGGER log AFTER INSERT OR UPDATE OR DELETE ON {table.name} FOR EACH ROW EXECUTE FUNCTION journal.log();
-            {";".join(self._insert(table, id_) for id_ in (1, 2, 3))};
+            {";".join(self._insert(table, id_) for id_ in (*more_ids, 1, 2, 3))};
             UPDATE {table.name} SET version = {next(self.numbers)} WHERE id = 2; DELETE FROM {table.name} WHERE id = 3"""
 
     def _migrate(self, connection):
         tables = tables_in(connection)
         table = self.dice.choice(tables)
         alter, new = f"ALTER TABLE {table.name}", f"c{next(self.numbers)}"
-        # After these, the topic may get the table's rows again.
-        snapshot = f"INSERT INTO journal.snapshots (relation) VALUES ('{table.name}')"
+        snapshot, first = SNAPSHOT.format(table.name), tables[0]
         migrations = [
             f"{alter} ADD {new} text NOT NULL DEFAULT {literal(self.dice.choice(TEXTS))}",
             f"{alter} ADD {new} int DEFAULT 7",
             f"{alter} ADD {new} text; {alter} ALTER {new} SET DEFAULT 'late'; {snapshot}",
             f"{alter} ADD {new} int NOT NULL DEFAULT 3; {alter} ALTER {new} DROP DEFAULT; {snapshot}",
             f"{alter} ADD {new} int NOT NULL DEFAULT random() * 100; {snapshot}",
-            f"{alter} ALTER id TYPE bigint; {snapshot}",
+            *[f"ALTER TABLE {first.name} ALTER id TYPE bigint; {SNAPSHOT.format(first.name)}"] * (first.first_id == 1),
             *[self._create()] * 3 * (len(tables) < TABLES_MAX),
         ]
         if table.values:

@@ -59,7 +59,7 @@ class ShopAudit:
             "database.port": postgres.source_relay.port,
             "slot.name": "shop",
             "slot.failover": postgres.standby is not None,
-            "schema.exclude.list": "journal",
+            "schema.exclude.list": "(journal)?",
             "status.update.interval.ms": 2000,
             "topic.creation.default.partitions": pipeline.plan.partitions,
             "topic.creation.default.replication.factor": pipeline.plan.nodes,
@@ -82,6 +82,11 @@ class ShopAudit:
         tasks = lambda: pipeline.site.connect("GET", f"/connectors/{CAPTURE}/status")["tasks"]
         has_started = lambda: postgres.query(streams) or any(task["state"] == "FAILED" for task in tasks())
         eventually(has_started, "the shop's capture streams, or has failed", START_SECONDS)
+        self.shop.create()
+        offsets = lambda: [one["offset"] for one in pipeline.site.connect("GET", f"/connectors/{CAPTURE}/offsets")["offsets"]]
+        # Release 0.6.0 has `storage` in place of the digests, and keeps no lowest key.
+        knows_key = lambda: any('"l":' in offset.get("digests", "") or "storage" in offset for offset in offsets())
+        eventually(lambda: knows_key() or any(task["state"] == "FAILED" for task in tasks()), "the capture has seen the lowest key", START_SECONDS)
         self.shop.start()
 
     def findings(self):
@@ -117,6 +122,8 @@ class ShopAudit:
         for id_, op, version in connection.execute("SELECT id, op, version FROM journal.events WHERE relation = %s ORDER BY position", [table]):
             logged[id_].append(Event(op, version))
         values = [json.loads(record.value())["payload"] for record in Topic(self.pipeline, topic).records() if record.value()]
+        if any(value["op"] == "t" for value in values):
+            return [f"{topic} has a truncate event, although its table has lost no rows"]
         for value in values:
             captured[(value["after"] or value["before"])["id"]].append(Event(value["op"], value["after"] and value["after"]["version"]))
         may_have_snapshot = connection.execute("SELECT 1 FROM journal.snapshots WHERE relation = %s", [table]).fetchone() is not None
