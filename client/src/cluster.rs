@@ -1,6 +1,7 @@
 //! [`Cluster`]: the brokers, a connection to each, and the leaders and coordinators.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,11 +13,15 @@ use klamm_support::{Dial, Tcp};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionError;
+use crate::controller_contact::ControllerContact;
 use crate::step::CallFuture;
 use crate::{Call, Connection, ConnectionPool, Error, Metadata, TopicMetadata};
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// How long a request waits before the client asks whether its broker has been fenced.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
@@ -33,6 +38,21 @@ pub struct Options {
     pub retry_timeout: Duration,
     /// Opens the streams to brokers.
     pub dial: Arc<dyn Dial>,
+    /// Whether [`Cluster::call_any`] chooses a broker that reaches the active controller, and no request keeps waiting for a
+    /// broker that is fenced. That costs a further connection, and a probe every few seconds while there are requests.
+    pub checks_controller_contact: bool,
+}
+
+impl Options {
+    /// The options of a command: it works while a majority of the cluster does, and sees what earlier commands have changed.
+    pub fn for_command(bootstrap: String, dial: Arc<dyn Dial>) -> Options {
+        Options {
+            bootstrap,
+            dial,
+            checks_controller_contact: true,
+            ..Options::default()
+        }
+    }
 }
 
 impl Default for Options {
@@ -44,6 +64,7 @@ impl Default for Options {
             request_timeout: Duration::from_secs(30),
             retry_timeout: Duration::from_secs(30),
             dial: Arc::new(Tcp),
+            checks_controller_contact: false,
         }
     }
 }
@@ -65,6 +86,8 @@ struct ClusterState {
     connections: Mutex<BTreeMap<String, Connection>>,
     /// The addresses whose latest request or connection attempt timed out. Siblings share them.
     silent: Arc<Mutex<BTreeSet<String>>>,
+    /// See [`Options::checks_controller_contact`].
+    contact: Option<Arc<ControllerContact>>,
     /// If set, requests use the pool instead of `connections`.
     pool: Option<ConnectionPool>,
 }
@@ -77,6 +100,8 @@ impl Cluster {
     pub async fn connect(options: Options) -> Result<Cluster, Error> {
         let cluster = Cluster::new(options)?;
         cluster.refresh(Some(&[]), false).await?;
+        // The first broker's list of brokers may be old.
+        cluster.begin_search().await;
         Ok(cluster)
     }
 
@@ -106,7 +131,9 @@ impl Cluster {
         if addresses.is_empty() {
             return Err(Error::Address(options.bootstrap));
         }
+        let contact = || ControllerContact::new(Arc::clone(&options.dial), options.client_id.clone());
         let inner = ClusterState {
+            contact: options.checks_controller_contact.then(contact).map(Arc::new),
             options,
             addresses,
             retries_unreachable: false,
@@ -145,6 +172,7 @@ impl Cluster {
             addresses: self.inner.addresses.clone(),
             metadata: Mutex::new(self.metadata()),
             silent: Arc::clone(&self.inner.silent),
+            contact: self.inner.contact.clone(),
             connections: Mutex::default(),
             pool,
         };
@@ -189,22 +217,133 @@ impl Cluster {
         })
     }
 
+    /// Whether no broker has lately shown that it reaches the active controller, although some were asked. Their metadata
+    /// may then be old. Always `false` without [`Options::checks_controller_contact`].
+    pub async fn lacks_controller(&self) -> bool {
+        match &self.inner.contact {
+            Some(contact) => contact.has_timed_out().await,
+            None => false,
+        }
+    }
+
     /// Sends a request to any broker: the first that can be reached, in the order of the metadata. An address whose
     /// latest request timed out comes last, so that a silent broker does not delay every request.
+    ///
+    /// With [`Options::checks_controller_contact`], a broker that reaches the controller comes first. If the controller
+    /// fences the broker before it has responded, another one gets the request.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no broker accepts a connection; [`Error::Connection`] if a connection failed.
     pub async fn call_any<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
-        let mut search = BrokerSearch::new(self.metadata(), lock(&self.inner.silent).clone());
+        let mut search = self.begin_search().await;
         loop {
             let (address, connection) = self.connect_to_next(C::KEY, &mut search).await?;
-            let response = connection.call(request, self.options().request_timeout).await;
+            let call = connection.call(request, self.options().request_timeout);
+            let Some(response) = self.unless_fenced(&address, call).await else {
+                drop(connection);
+                search = self.begin_search().await;
+                continue;
+            };
             self.track_silence(&address, response.as_ref().err());
             self.release(C::KEY, &address, connection);
             match response {
                 Ok(response) => return Ok(response),
-                Err(reason) => search.continue_after(connection_error(&address, reason))?,
+                Err(reason) => {
+                    self.expire_contact_after(&reason);
+                    search.continue_after(connection_error(&address, reason))?;
+                }
             }
+        }
+    }
+
+    /// Orders the addresses for [`Cluster::call_any`].
+    fn begin_search(&self) -> BoxedFuture<'_, BrokerSearch> {
+        Box::pin(async move {
+            let mut chosen = None;
+            // A single broker leaves no choice.
+            if let Some(contact) = &self.inner.contact
+                && self.metadata().brokers.len() > 1
+            {
+                chosen = self.choose_broker(contact).await;
+            }
+            let mut addresses = self.addresses();
+            let silent = lock(&self.inner.silent);
+            addresses.sort_by_key(|address| (Some(address) != chosen.as_ref(), silent.contains(address)));
+            drop(silent);
+            BrokerSearch {
+                addresses: addresses.into_iter(),
+                knows_brokers: !self.metadata().brokers.is_empty(),
+                dropped: None,
+            }
+        })
+    }
+
+    /// The addresses of the known brokers, and then the other bootstrap addresses. A command begins at the broker that the
+    /// metadata names for admin requests. In Klamm, that is the one that has responded, so the user can choose it.
+    fn addresses(&self) -> Vec<String> {
+        let metadata = self.metadata();
+        let mut brokers = Vec::from_iter(metadata.brokers.values());
+        if self.inner.contact.is_some() {
+            brokers.sort_by_key(|broker| broker.id != metadata.controller_id);
+        }
+        let known = brokers.into_iter().map(|broker| &broker.address);
+        let mut seen = BTreeSet::new();
+        let all = known.chain(&self.inner.addresses);
+        all.filter(|address| seen.insert(*address)).cloned().collect()
+    }
+
+    /// The address of a broker that reaches the controller. Its list of brokers replaces the known one.
+    async fn choose_broker(&self, contact: &ControllerContact) -> Option<String> {
+        let choice = contact.choose(self.addresses()).await;
+        if let Some(brokers) = choice.brokers {
+            Arc::make_mut(&mut lock(&self.inner.metadata)).learn(brokers, false);
+        }
+        choice.address
+    }
+
+    /// Waits for a call, or returns `None` once the controller has fenced the broker at this address. Silence alone would
+    /// not do: a request that is only slow must not be sent twice.
+    async fn unless_fenced<T>(&self, address: &str, call: impl Future<Output = T>) -> Option<T> {
+        let fenced = async {
+            match &self.inner.contact {
+                Some(contact) => self.until_fenced(contact, address).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            response = call => Some(response),
+            () = fenced => None,
+        }
+    }
+
+    fn until_fenced<'a>(&'a self, contact: &'a ControllerContact, address: &'a str) -> BoxedFuture<'a, ()> {
+        Box::pin(async move {
+            let sent = Instant::now();
+            let metadata = self.metadata();
+            let listed = metadata.brokers.values().find(|broker| broker.address == address);
+            let id = listed
+                .map(|broker| broker.id)
+                .filter(|_| metadata.brokers.len() > 1);
+            drop(metadata);
+            let Some(id) = id else {
+                return std::future::pending().await;
+            };
+            loop {
+                sleep(FENCE_CHECK_INTERVAL).await;
+                self.choose_broker(contact).await;
+                if contact.has_fenced(id, sent).await {
+                    break;
+                }
+            }
+            // The broker drops a request that it still holds when the connection closes.
+            lock(&self.inner.connections).remove(address);
+        })
+    }
+
+    fn expire_contact_after(&self, error: &ConnectionError) {
+        if let Some(contact) = self.inner.contact.as_ref().filter(|_| error.retriable()) {
+            contact.expire();
         }
     }
 
@@ -215,21 +354,17 @@ impl Cluster {
         search: &'a mut BrokerSearch,
     ) -> CallFuture<'a, (String, Connection)> {
         Box::pin(async move {
-            let known = search.metadata.brokers.values().map(|broker| &broker.address);
-            let mut addresses = Vec::from_iter(known.chain(&self.inner.addresses));
-            addresses.sort_by_key(|address| search.silent.contains(*address));
             let mut last = None;
-            for address in addresses.into_iter().skip(search.tried) {
-                search.tried += 1;
-                match self.connection(key, address).await {
-                    Ok(connection) => return Ok((address.clone(), connection)),
+            for address in search.addresses.by_ref() {
+                match self.connection(key, &address).await {
+                    Ok(connection) => return Ok((address, connection)),
                     Err(reason) => last = Some((address, reason)),
                 }
             }
             Err(match (search.dropped.take(), last) {
                 (Some(error), _) => error,
                 (None, Some((address, reason))) if self.inner.retries_unreachable => {
-                    connection_error(address, reason)
+                    connection_error(&address, reason)
                 }
                 (None, Some((_, reason))) => Error::Unreachable {
                     addresses: self.inner.addresses.join(", "),
@@ -261,7 +396,10 @@ impl Cluster {
     ) -> Result<C::Response, Error> {
         let connected = self.connect_to(C::KEY, broker).await;
         let (address, connection) = connected.map_err(|error| self.handle_failure(broker, error))?;
-        let response = connection.call(request, within).await;
+        let response = self
+            .unless_fenced(&address, connection.call(request, within))
+            .await;
+        let response = response.ok_or_else(|| self.handle_failure(broker, fenced_error(&address)))?;
         self.track_silence(&address, response.as_ref().err());
         self.release(C::KEY, &address, connection);
         response.map_err(|reason| self.handle_failure(broker, connection_error(&address, reason)))
@@ -276,7 +414,10 @@ impl Cluster {
         let connected = self.connect_to(C::KEY, broker).await;
         let (address, connection) = connected.map_err(|error| self.handle_failure(broker, error))?;
         let within = self.options().request_timeout;
-        let responses = connection.call_pipelined(requests, within).await;
+        let responses = self
+            .unless_fenced(&address, connection.call_pipelined(requests, within))
+            .await;
+        let responses = responses.ok_or_else(|| self.handle_failure(broker, fenced_error(&address)))?;
         self.track_silence(&address, responses.as_ref().err());
         self.release(C::KEY, &address, connection);
         responses.map_err(|reason| self.handle_failure(broker, connection_error(&address, reason)))
@@ -416,7 +557,15 @@ impl Cluster {
         loop {
             match attempt().await {
                 Err(error) if error.retriable() => {
-                    if began.elapsed() + backoff > self.options().retry_timeout {
+                    // The wait for a fence may use up the time, and the successor can only begin then.
+                    let fence = self
+                        .inner
+                        .contact
+                        .as_ref()
+                        .and_then(|contact| contact.fence_noticed());
+                    if fence.map_or(began, |fence| fence.max(began)).elapsed() + backoff
+                        > self.options().retry_timeout
+                    {
                         return Err(Error::TimedOut {
                             after: began.elapsed(),
                             last: Box::new(error),
@@ -478,36 +627,34 @@ impl Cluster {
     }
 }
 
-/// The progress of [`Cluster::call_any`] through the known brokers, and then the bootstrap addresses.
+type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The progress of [`Cluster::call_any`] through the addresses.
 struct BrokerSearch {
-    metadata: Arc<Metadata>,
-    /// A copy, so that the order of the addresses stays the same during the search.
-    silent: BTreeSet<String>,
-    tried: usize,
+    /// Those that are not tried yet.
+    addresses: std::vec::IntoIter<String>,
+    knows_brokers: bool,
     /// The latest error of a broker that had accepted the connection.
     dropped: Option<Error>,
 }
 
 impl BrokerSearch {
-    fn new(metadata: Arc<Metadata>, silent: BTreeSet<String>) -> BrokerSearch {
-        BrokerSearch {
-            metadata,
-            silent,
-            tried: 0,
-            dropped: None,
-        }
-    }
-
     /// Returns `Ok` if the search should try the next address after this error. A stopping broker may drop a connection
     /// that it has just accepted. No caller retries the first Metadata request, so that request moves on to the next
     /// address. Any other request returns the error.
     fn continue_after(&mut self, error: Error) -> Result<(), Error> {
-        if !self.metadata.brokers.is_empty() {
+        if self.knows_brokers {
             return Err(error);
         }
         self.dropped = Some(error);
         Ok(())
     }
+}
+
+/// As after a timeout, the broker may have handled the request.
+fn fenced_error(address: &str) -> Error {
+    let reason = std::io::Error::other("the controller has fenced the broker");
+    connection_error(address, ConnectionError::Socket(Arc::new(reason)))
 }
 
 fn connection_error(address: &str, reason: ConnectionError) -> Error {

@@ -17,6 +17,7 @@ mod call;
 mod cluster;
 pub mod connection;
 pub mod consumer;
+mod controller_contact;
 mod error;
 pub mod group;
 mod internal;

@@ -75,7 +75,6 @@ def test_commands_show_what_two_brokers_have_and_name_the_silent_one(tmp_path):
         for ended in run_all().values():
             assert ended.returncode == 0 and "not seen" not in ended.stderr, ended
 
-        # Requests for any broker go to the one with the lowest id first.
         cluster.pause(1)
         ended = run_all(topics="topic list", whole="topic describe whole")
 

@@ -222,13 +222,17 @@ impl ExecuteArgs {
 
 pub(crate) async fn connect(bootstrap: &str, access: &Access) -> Result<Cluster, Failure> {
     let options = Options {
-        bootstrap: bootstrap.to_owned(),
-        dial: access.dial()?,
         // Shorter than the default, as a user is waiting.
         retry_timeout: Duration::from_secs(10),
-        ..Default::default()
+        ..Options::for_command(bootstrap.to_owned(), access.dial()?)
     };
-    connect_with(options, access.command_config.is_some()).await
+    let cluster = connect_with(options, access.command_config.is_some()).await?;
+    if cluster.lacks_controller().await {
+        eprintln!(
+            "klamm: warning: the brokers of {bootstrap} reach no active controller, so their metadata may be old"
+        );
+    }
+    Ok(cluster)
 }
 
 /// `has_file` says whether the user has named the settings of a login.
@@ -244,6 +248,13 @@ pub(crate) async fn connect_with(options: Options, has_file: bool) -> Result<Clu
 }
 
 const LOGIN: &str = "it may require authentication: pass --command-config a file with security.protocol=SASL_PLAINTEXT or SASL_SSL, sasl.mechanism, sasl.username and sasl.password";
+
+/// Whether an admin port that a node has named may get the login for the `listed` ports. A password that was given for TLS
+/// is not sent without it.
+pub(crate) fn may_get_login(url: &str, listed: &[String]) -> bool {
+    let is_encrypted = |url: &str| url.starts_with("https:");
+    is_encrypted(url) || !listed.iter().all(|url| is_encrypted(url))
+}
 
 /// The text of a file, or of standard input.
 pub(crate) fn read_text(file: Option<&Path>) -> Result<String, Failure> {

@@ -140,10 +140,11 @@ impl From<RegistryError> for Failure {
 /// If the registry or the cluster refuses the request.
 pub(crate) async fn run(arguments: Schema) -> Result<(), Failure> {
     let schemas = Schemas::of(Options {
-        bootstrap: arguments.connection.bootstrap().to_owned(),
-        dial: arguments.connection.dial()?,
         retry_timeout: Duration::from_secs(10),
-        ..Default::default()
+        ..Options::for_command(
+            arguments.connection.bootstrap().to_owned(),
+            arguments.connection.dial()?,
+        )
     });
     let format = arguments.output.format;
     match arguments.action {

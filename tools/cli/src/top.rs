@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use self::problems::ClusterProblems;
 use super::{Failure, Format, Report, Table};
+use crate::options::may_get_login;
 use crate::signals::StopSignals;
 use crate::unseen::Unseen;
 
@@ -151,9 +152,7 @@ async fn scrape(admin: &[String], user: Option<&(String, Secret)>) -> Result<Scr
         add(response, &mut problems);
     }
     let found = problems.urls().filter(|url| !listed.contains(url)).map(|url| {
-        // A password that was given for TLS is not sent without it.
-        let is_encrypted = |url: &String| url.starts_with("https:");
-        let user = user.filter(|_| is_encrypted(url) || !listed.iter().all(is_encrypted));
+        let user = user.filter(|_| may_get_login(url, &listed));
         (url.clone(), user.cloned())
     });
     let found = Vec::from_iter(found);

@@ -195,8 +195,9 @@ impl BatchLimit {
         let topic_exists =
             !matches!(&entries, Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         // A topic that the first record creates gets the broker's limit.
-        if !topic_exists && let Some(broker) = cluster.metadata().brokers.keys().next() {
-            entries = describe(ConfigResource::Broker(*broker), "message.max.bytes").await;
+        let broker = cluster.metadata().controller_id;
+        if !topic_exists && broker >= 0 {
+            entries = describe(ConfigResource::Broker(broker), "message.max.bytes").await;
         }
         let value = entries.ok().and_then(|mut entries| entries.pop()?.value);
         BatchLimit {

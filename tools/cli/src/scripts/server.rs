@@ -114,10 +114,8 @@ impl Server {
         let deadline = Instant::now() + timeout;
         let secured = secure_dialer(&settings.0).map_err(|error| Failure::Message(error.to_string()))?;
         let options = Options {
-            bootstrap: self.addresses(),
             client_id: settings.text("client.id").unwrap_or("klamm").into(),
-            dial: Arc::new(secured),
-            ..Default::default()
+            ..Options::for_command(self.addresses(), Arc::new(secured))
         };
         loop {
             let failure = match connect_with(options.clone(), self.command_config.is_some()).await {

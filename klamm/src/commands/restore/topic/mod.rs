@@ -123,11 +123,8 @@ impl TargetCluster {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let options = Options {
-            bootstrap: arguments.connection.bootstrap().to_owned(),
-            dial: arguments.connection.dial()?,
-            ..Options::default()
-        };
+        let connection = &arguments.connection;
+        let options = Options::for_command(connection.bootstrap().to_owned(), connection.dial()?);
         let admin = Admin::new(runtime.block_on(Cluster::connect(options))?);
         Ok(TargetCluster { runtime, admin })
     }
