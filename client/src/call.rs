@@ -7,13 +7,14 @@ use klamm_protocol::messages::{
     create_partitions, create_topics, delete_acls, delete_groups, delete_records, delete_share_group_offsets,
     delete_share_group_state, delete_topics, describe_acls, describe_client_quotas, describe_cluster,
     describe_configs, describe_groups, describe_log_dirs, describe_producers, describe_quorum,
-    describe_share_group_offsets, describe_topic_partitions, describe_user_scram_credentials, elect_leaders,
-    end_txn, fetch, find_coordinator, heartbeat, incremental_alter_configs, init_producer_id,
-    initialize_share_group_state, join_group, leave_group, list_config_resources, list_groups, list_offsets,
-    list_partition_reassignments, list_transactions, metadata, mirror_records, nodes, offset_commit,
-    offset_delete, offset_fetch, offset_for_leader_epoch, produce, read_share_group_state,
-    read_share_group_state_summary, remove_raft_voter, share_group_describe, streams_group_describe,
-    sync_group, txn_offset_commit, unregister_broker, write_share_group_state, write_txn_markers,
+    describe_share_group_offsets, describe_topic_partitions, describe_transactions,
+    describe_user_scram_credentials, elect_leaders, end_txn, fetch, find_coordinator, heartbeat,
+    incremental_alter_configs, init_producer_id, initialize_share_group_state, join_group, leave_group,
+    list_config_resources, list_groups, list_offsets, list_partition_reassignments, list_transactions,
+    metadata, mirror_records, nodes, offset_commit, offset_delete, offset_fetch, offset_for_leader_epoch,
+    produce, read_share_group_state, read_share_group_state_summary, remove_raft_voter, share_group_describe,
+    streams_group_describe, sync_group, txn_offset_commit, unregister_broker, write_share_group_state,
+    write_txn_markers,
 };
 use klamm_protocol::{Message, Uuid, Versions};
 
@@ -124,7 +125,7 @@ macro_rules! calls {
     };
 }
 
-// WriteTxnMarkers, 56, 62 to 67, 83 to 87 and 20000 to 20003 are requests between nodes. The ranges of Produce
+// 56, 62, 63, 67, 83 to 87 and 20000 to 20003 are requests between nodes. The ranges of Produce
 // and OffsetFetch stop before the versions that name topics only by id. Those of OffsetFetch and
 // FindCoordinator stop before the versions that batch several groups.
 calls! {
@@ -146,7 +147,7 @@ calls! {
     22 "InitProducerId" 0..=5 init_producer_id InitProducerIdRequest InitProducerIdResponse;
     25 "AddOffsetsToTxn" 0..=4 add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
     26 "EndTxn" 0..=5 end_txn EndTxnRequest EndTxnResponse;
-    27 "WriteTxnMarkers" 2..=2 write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
+    27 "WriteTxnMarkers" 1..=2 write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
     23 "OffsetForLeaderEpoch" 2..=4 offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
     29 "DescribeAcls" 1..=3 describe_acls DescribeAclsRequest DescribeAclsResponse;
     30 "CreateAcls" 1..=3 create_acls CreateAclsRequest CreateAclsResponse;
@@ -175,6 +176,7 @@ calls! {
     61 "DescribeProducers" 0..=0 describe_producers DescribeProducersRequest DescribeProducersResponse;
     62 "BrokerRegistration" 4..=4 broker_registration BrokerRegistrationRequest BrokerRegistrationResponse;
     64 "UnregisterBroker" 0..=0 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
+    65 "DescribeTransactions" 0..=0 describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
     66 "ListTransactions" 0..=1 list_transactions ListTransactionsRequest ListTransactionsResponse;
     67 "AllocateProducerIds" 0..=0 allocate_producer_ids AllocateProducerIdsRequest AllocateProducerIdsResponse;
     69 "ConsumerGroupDescribe" 0..=1 consumer_group_describe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
@@ -251,6 +253,7 @@ mod tests {
         is_consistent::<describe_configs::DescribeConfigsRequest>();
         is_consistent::<describe_log_dirs::DescribeLogDirsRequest>();
         is_consistent::<describe_producers::DescribeProducersRequest>();
+        is_consistent::<describe_transactions::DescribeTransactionsRequest>();
         is_consistent::<list_config_resources::ListConfigResourcesRequest>();
         is_consistent::<create_partitions::CreatePartitionsRequest>();
         is_consistent::<delete_groups::DeleteGroupsRequest>();

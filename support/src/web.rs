@@ -29,6 +29,10 @@ use crate::{Dial, DialFuture, Stream};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
+/// The same limits for [`download`].
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
+
 /// How many redirects are followed.
 pub(crate) const REDIRECTS_MAX: usize = 5;
 
@@ -143,11 +147,17 @@ impl Client {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, String> {
         let (head, body) = self.send(&mut sender, request).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|_| "its answer is too large or breaks off")?;
+        let body = read_body(body, RESPONSE_BYTES_MAX).await?;
         self.idle_connection = Some(sender);
-        Ok(Response::from_parts(head, body.to_bytes()))
+        Ok(Response::from_parts(head, body))
     }
+}
+
+async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, String> {
+    let body = Limited::new(body, bytes_max).collect().await;
+    Ok(body
+        .map_err(|_| "its answer is too large or breaks off")?
+        .to_bytes())
 }
 
 /// Opens streams with TLS.
@@ -198,6 +208,27 @@ pub async fn get(
     trusted: Option<Vec<CertificateDer<'static>>>,
 ) -> Result<Vec<u8>, WebError> {
     get_or_post_form(client, url, trusted, None).await
+}
+
+/// Like [`get`], for a large document of an HTTP server. It follows no redirect.
+///
+/// # Errors
+/// [`WebError`].
+pub async fn download(client: Option<&(String, Secret)>, url: &str) -> Result<Bytes, WebError> {
+    let download = async {
+        let (server, request) =
+            prepare(authorized_request(client), url, None, "").map_err(WebError::Unavailable)?;
+        let response = server.stream(request).await.map_err(WebError::Unavailable)?;
+        if !response.status().is_success() {
+            return Err(WebError::Status(response.status()));
+        }
+        read_body(response.into_body(), DOWNLOAD_BYTES_MAX)
+            .await
+            .map_err(WebError::Unavailable)
+    };
+    timeout(DOWNLOAD_TIMEOUT, download)
+        .await
+        .map_err(|_| WebError::TimedOut)?
 }
 
 /// Like [`get`], with a bearer token. It follows no redirect.
@@ -345,6 +376,17 @@ async fn exchange(
     trusted: Option<Vec<CertificateDer<'static>>>,
     body: &str,
 ) -> Result<Response<Vec<u8>>, String> {
+    let (mut server, request) = prepare(request, url, trusted, body)?;
+    Ok(server.call(request).await?.map(Vec::from))
+}
+
+/// The client for a URL's server, and the request for it.
+fn prepare(
+    request: Builder,
+    url: &str,
+    trusted: Option<Vec<CertificateDer<'static>>>,
+    body: &str,
+) -> Result<(Client, Request<Full<Bytes>>), String> {
     let uri: Uri = url.parse().map_err(|_| "the address is none".to_owned())?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let request = request
@@ -352,7 +394,7 @@ async fn exchange(
         .header(header::ACCEPT, "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))
         .map_err(|error| error.to_string())?;
-    Ok(Client::of(&uri, trusted)?.call(request).await?.map(Vec::from))
+    Ok((Client::of(&uri, trusted)?, request))
 }
 
 #[cfg(test)]

@@ -86,6 +86,39 @@ pub(crate) fn describe_broker(values: &Values) -> Vec<DescribedConfig> {
     described
 }
 
+/// A setting that is set, as people may see it.
+#[derive(Clone, Debug)]
+pub struct VisibleSetting {
+    /// Its name, which may be that for a single listener.
+    pub name: String,
+    /// `None` for a sensitive setting, and for a name that the table lacks.
+    pub value: Option<String>,
+    /// The layer that it comes from.
+    pub source: Source,
+}
+
+/// Every setting that is set, by name. Unlike DescribeConfigs, it has those for single listeners from the file too.
+pub fn visible_settings(values: &Values) -> Vec<VisibleSetting> {
+    let names = values
+        .own
+        .keys()
+        .chain(values.cluster.keys())
+        .chain(values.fixed.keys());
+    let visible = |name: &String| {
+        let (value, source) = values.set(name)?;
+        let is_public = table::scoped_setting(name).is_some_and(|setting| !setting.is_sensitive());
+        Some(VisibleSetting {
+            name: name.clone(),
+            value: is_public.then(|| value.to_owned()),
+            source,
+        })
+    };
+    BTreeSet::from_iter(names)
+        .into_iter()
+        .filter_map(visible)
+        .collect()
+}
+
 /// A setting for a single listener, if that is what `name` is.
 fn of_listener(name: &str, values: &Values) -> Option<DescribedConfig> {
     let setting = table::scoped_setting(name).filter(|_| name.starts_with("listener.name."))?;

@@ -35,6 +35,7 @@ pub(crate) use describe::{
     DescribedConfig, describe_all_brokers, describe_broker, describe_client_metrics, describe_group,
     describe_topic,
 };
+pub use describe::{VisibleSetting, visible_settings};
 pub(crate) use group_config::{
     CONSUMER, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DeadLetterRules, SHARE, STREAMS,
 };

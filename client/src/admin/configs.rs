@@ -290,11 +290,10 @@ impl Admin {
     /// Those of `Cluster::call`.
     pub async fn is_mirror(&self, topic: &Str) -> Result<bool, Error> {
         let describe_resource = self.topic_configs(std::iter::once(topic)).await?;
-        let entries = describe_resource.values().flatten().flatten();
-        let mark = entries.filter(|entry| entry.name == MIRROR_SOURCE);
-        Ok(mark
-            .flat_map(|entry| &entry.value)
-            .any(|source| !source.is_empty()))
+        Ok(describe_resource
+            .values()
+            .flatten()
+            .any(|entries| marks_mirror(entries)))
     }
 
     /// Configures an existing topic with this cleanup policy, so that retention does not delete its state. A mirror
@@ -379,6 +378,13 @@ impl Admin {
             Ok(())
         })
     }
+}
+
+/// Whether these are the configurations of a mirror topic.
+pub(super) fn marks_mirror(entries: &[ConfigEntry]) -> bool {
+    let mark = entries.iter().filter(|entry| entry.name == MIRROR_SOURCE);
+    mark.flat_map(|entry| &entry.value)
+        .any(|source| !source.is_empty())
 }
 
 fn describe(resources: &[ConfigResource], names: Option<&[Str]>, document: bool) -> DescribeConfigsRequest {

@@ -19,6 +19,7 @@ mod share_position;
 mod share_queues;
 mod streams_groups;
 mod topics;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,6 +50,10 @@ pub use self::security::NewPassword;
 pub use self::share_position::SharePosition;
 pub use self::share_queues::{QueueLimit, QueueResource, QueueStatus};
 pub use self::topics::NewTopic;
+pub use self::transactions::{
+    AbortError, OpenPartition, TransactionFilter, TransactionReport, TransactionState, TransactionStatus,
+    UnseenSource,
+};
 use crate::connection::ConnectionError;
 use crate::{Cluster, Error};
 

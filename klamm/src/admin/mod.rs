@@ -5,6 +5,7 @@
 //! people, `/health/accounts` (`accounts`) for what the parts did with their records, `/history` (`history`, `traffic`) for charts. No request changes anything. `viewer` decides which callers see names.
 
 pub(crate) mod accounts;
+mod debug;
 pub(crate) mod health;
 mod keys;
 mod lag;
@@ -96,6 +97,7 @@ pub(crate) fn part(
         viewers,
         idle_meter: IdleMeter::default(),
     };
+    let debug = debug::router(sources.observer.clone(), sources.viewers.clone());
     let history = History::default();
     let charts = Router::new()
         .route("/history", get(history::get_history))
@@ -131,6 +133,7 @@ pub(crate) fn part(
         .route("/health/live", get(get_liveness))
         .with_state(sources)
         .merge(health)
+        .merge(debug)
         .merge(traffic)
         .merge(charts);
     let mut part = PlatformService::new("admin", router, refuse);

@@ -47,6 +47,12 @@ impl Viewers {
         self.sees_names(head) || self.describes(head, (ResourceType::Topic, topic))
     }
 
+    /// Whether the caller may read the settings of the cluster, a topic or a group.
+    pub(crate) fn sees_settings(&self, head: &Parts, resource: (ResourceType, &str)) -> bool {
+        head.extensions.get::<MonitoringOnly>().is_none()
+            && self.may(head, Operation::DescribeConfigs, resource)
+    }
+
     /// Whether the caller may read a topic, and so may know the position of one of its records.
     pub(crate) fn reads_topic(&self, head: &Parts, topic: &str) -> bool {
         head.extensions.get::<MonitoringOnly>().is_none()

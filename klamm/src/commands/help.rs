@@ -15,7 +15,7 @@ struct CommandGroup {
 const GROUPS: &[CommandGroup] = &[
     CommandGroup {
         title: "Topics and messages",
-        commands: &["topic", "produce", "consume", "group", "schema"],
+        commands: &["topic", "produce", "consume", "group", "transaction", "schema"],
     },
     CommandGroup {
         title: "Pipelines",

@@ -86,6 +86,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
     match code {
         Code::TOPIC_AUTHORIZATION_FAILED
         | Code::GROUP_AUTHORIZATION_FAILED
+        | Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         | Code::CLUSTER_AUTHORIZATION_FAILED => StatusCode::FORBIDDEN,
         Code::UNKNOWN_TOPIC_OR_PARTITION | Code::GROUP_ID_NOT_FOUND => StatusCode::NOT_FOUND,
         Code::TOPIC_ALREADY_EXISTS | Code::NON_EMPTY_GROUP | Code::UNKNOWN_MEMBER_ID => StatusCode::CONFLICT,

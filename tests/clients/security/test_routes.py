@@ -40,6 +40,7 @@ BODIES = {
     "POST /api/v1/operations/reassignments": {"cluster": "CLUSTER", "topic": "pay", "replicas": {"0": [1]}},
     "DELETE /api/v1/operations/reassignments": {"cluster": "CLUSTER", "topic": "pay", "partition": 0},
     "/operations/backup": {"cluster": "CLUSTER", "action": "verify"},
+    "/transactions/abort": {"cluster": "CLUSTER", "id": "payments"},
     "POST /api/v1/topics": {"name": "new"},
     "/settings": {"retention.ms": "86400000"},
     "POST /api/v1/topics/{topic}/records": {"value": "{}"},

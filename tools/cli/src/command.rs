@@ -8,7 +8,7 @@ use crate::sql;
 use crate::table;
 use crate::{
     ServedApi, acl, api_versions, bench, cluster, config, connector, consume, group, mirror, produce,
-    profile, quota, run, storage, tls, top, topic, user,
+    profile, quota, run, storage, tls, top, topic, transaction, user,
 };
 
 /// A command with its arguments.
@@ -22,6 +22,8 @@ pub enum Command {
     Consume(consume::Consume),
     /// List and describe consumer groups, show their lag, reset their offsets, and delete them.
     Group(group::Group),
+    /// List, describe and abort transactions, also hanging ones.
+    Transaction(transaction::Transaction),
     /// Describe and alter dynamic configurations of topics, brokers and groups.
     Config(config::Config),
     /// Show brokers, voters and disks; add, drain, balance and remove brokers.
@@ -72,6 +74,7 @@ impl Command {
             Command::Produce(arguments) => run(produce::run(arguments)),
             Command::Consume(arguments) => run(consume::run(arguments)),
             Command::Group(arguments) => run(group::run(arguments)),
+            Command::Transaction(arguments) => run(transaction::run(arguments)),
             Command::Config(arguments) => run(config::run(arguments)),
             Command::Cluster(arguments) => run(cluster::run(arguments)),
             Command::Top(arguments) => run(top::run(arguments)),

@@ -83,6 +83,12 @@ impl Unseen {
         self.0.is_empty()
     }
 
+    /// Each name with its cause.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&String, &String)> {
+        let causes = self.0.iter();
+        causes.flat_map(|(cause, names)| names.iter().map(move |name| (name, cause)))
+    }
+
     /// Fails with one line for each cause, if there is any.
     pub(crate) fn check(self) -> Result<(), Failure> {
         if self.is_empty() {

@@ -6,6 +6,8 @@
 //! file keeps out (`access`).
 
 mod access;
+mod admin_port;
+mod bundle;
 
 use std::io::Write;
 use std::path::Path;
@@ -15,8 +17,7 @@ use klamm_broker::config::{BrokerConfig, Values};
 use klamm_broker::server::{BindError, BoundListeners};
 use klamm_cli::{Failure, Format, FormatArgs};
 use klamm_consensus::stored_image;
-use klamm_http::{HttpServer, Listener, PlatformService, parse_listeners};
-use klamm_security::Secret;
+use klamm_http::{HttpServer, PlatformService};
 use klamm_storage::sys::{Fs, RealFs};
 use klamm_support::web;
 use rustix::fs::Access;
@@ -35,6 +36,8 @@ pub(crate) struct Doctor {
     settings: SettingsArgs,
     #[command(flatten)]
     output: FormatArgs,
+    #[command(flatten)]
+    bundle_args: bundle::BundleArgs,
 }
 
 /// With less free space, a broker can start, but will soon have none left.
@@ -90,6 +93,13 @@ impl Findings {
 /// # Errors
 /// If there is any problem, after printing it.
 pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
+    if let Some(archive) = &arguments.bundle_args.bundle {
+        let format = arguments.output.format();
+        return arguments
+            .bundle_args
+            .write(archive, &arguments.settings, format)
+            .await;
+    }
     let (mut findings, mut state) = (Findings::default(), Findings::default());
     let container = Container::from_environment();
     let who = match load(&arguments.settings, &container) {
@@ -302,36 +312,18 @@ async fn check_state(config: &BrokerConfig, findings: &mut Findings) -> String {
 
 /// Requests the broker's health; `None` if it refuses the login.
 async fn fetch_health(values: &Values) -> Result<Option<Health>, String> {
-    let listeners = parse_listeners(values.find(LISTENERS).0.unwrap_or_default())?;
-    let listener = listeners.first().ok_or("its admin port is off")?;
-    let users = ["klamm.metrics.users", "klamm.admin.users", "klamm.http.users"];
-    let users = users.map(|name| values.find(name).0.unwrap_or_default());
-    let own = std::env::var("KLAMM_ADMIN_USER").unwrap_or_default();
-    let users = std::iter::once(own.as_str())
-        .chain(users)
-        .find(|users| !users.trim().is_empty())
-        .unwrap_or_default();
-    let user = users
-        .split(',')
-        .next()
-        .and_then(|user| user.trim().split_once(':'));
-    let user = user.map(|(name, password)| (name.to_owned(), Secret::new(password)));
-    let url = format!("{}/health", reachable(listener));
+    let listener = admin_port::address(values)?;
+    let user = admin_port::login(
+        values,
+        &["klamm.metrics.users", "klamm.admin.users", "klamm.http.users"],
+    );
+    let url = format!("{listener}/health");
     let (status, response) = web::send(user.as_ref(), "GET", &url, None).await?;
     if status == 401 {
         return Ok(None);
     }
     let health = serde_json::from_slice(&response);
     health.map_err(|_| format!("what listens on {listener} is something else"))
-}
-
-/// The address of a listener for clients on this machine.
-fn reachable(listener: &Listener) -> Listener {
-    let mut listener = listener.clone();
-    if listener.host.is_empty() {
-        listener.host = "localhost".into();
-    }
-    listener
 }
 
 /// Checks for problems that a broker would meet if it started now.

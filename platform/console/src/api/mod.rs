@@ -13,6 +13,7 @@ mod health;
 mod live_brokers;
 mod markers;
 mod merge;
+mod open_transactions;
 mod operations;
 mod page;
 mod parts;
@@ -91,6 +92,8 @@ fn routes() -> Vec<(&'static str, MethodRouter<ApiState>)> {
             "/api/v1/groups/{group}/reset",
             get(groups::plan_reset).post(groups::reset),
         ),
+        ("/api/v1/transactions", get(open_transactions::list)),
+        ("/api/v1/transactions/abort", post(open_transactions::abort)),
         ("/api/v1/schemas", get(schemas::list)),
         (
             "/api/v1/schemas/{subject}",

@@ -116,7 +116,7 @@ async fn quotas(admin: &Admin) -> Result<Value, Error> {
 }
 
 /// Refuses a change that is meant for another cluster.
-async fn check_cluster(admin: &Admin, cluster_id: &str) -> Result<(), ApiError> {
+pub(super) async fn check_cluster(admin: &Admin, cluster_id: &str) -> Result<(), ApiError> {
     let own = admin.describe_cluster().await?.cluster_id;
     if *own == *cluster_id {
         return Ok(());
