@@ -39,6 +39,7 @@ mod state_memory;
 mod telemetry;
 mod waiting;
 
+pub use api::health::HealthQuery;
 pub use base::ids::{
     CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding,
 };

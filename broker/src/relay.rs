@@ -23,13 +23,13 @@ use crate::codec::{Request, Response};
 use crate::config::BrokerConfig;
 use crate::coordinator::group::partition_of_key;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use crate::{ConnectionInfo, codec};
+use crate::{ConnectionInfo, HealthQuery, codec};
 
 /// The API key of Forward. Without a request in it, it names the client of all later requests of its connection.
 pub(crate) const INTRODUCTION: i16 = 20003;
 
-/// The resource types BROKER and BROKER_LOGGER, whose names are node ids.
-const OF_A_BROKER: [i8; 2] = [4, 8];
+/// The resource types BROKER and BROKER_LOGGER, and that of a broker's problems. Their names are node ids.
+const OF_A_BROKER: [i8; 3] = [4, 8, HealthQuery::PROBLEMS];
 
 /// Chooses the brokers for the requests of one connection.
 #[derive(Debug, Default)]
@@ -46,6 +46,11 @@ impl Routes {
         let meant = match request {
             // These name no resource, and the client wants a response for the whole cluster.
             Request::ListGroups(_) | Request::ListTransactions(_) => return running.collect(),
+            Request::DescribeConfigs(describe)
+                if let Some(HealthQuery::LagCauses(group)) = HealthQuery::of(describe) =>
+            {
+                coordinator(image, CONSUMER_OFFSETS, &group)
+            }
             Request::ShareFetch(fetch) if fetch.share_session_epoch == 0 => {
                 self.share_session = leader(image, request);
                 self.share_session

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 pub use crate::group_progress::{
     GroupProgress, LeaderTimeouts, PartitionProgress, group_progress, progress_in_topic, progress_of_groups,
 };
+pub use crate::lag_cause::{LagCause, lag_causes, name_transactions, unnamed_lag_causes};
 
 /// A position that has failed gets a second try, as its leader may have changed.
 const TRIES: usize = 2;

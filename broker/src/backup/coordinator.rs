@@ -191,6 +191,13 @@ impl BackupCoordinator {
         (self.is_active && !problems.is_empty()).then(|| problems.join("; "))
     }
 
+    /// Why the latest attempts have failed. One failure does not count, as any change of a leader causes one.
+    pub(crate) fn repeated_failure(&self) -> Option<String> {
+        self.failure
+            .clone()
+            .filter(|_| self.is_active && self.failures > 1)
+    }
+
     /// The time since a check last found a backup complete; `None` if another broker makes the backups.
     pub(crate) fn unchecked_ms(&self, cx: &Context) -> Option<u64> {
         let since_ms = self.checks.whole_ms.unwrap_or(0);

@@ -47,6 +47,8 @@ pub struct BackupMetrics {
     pub unchecked_ms: Option<u64>,
     /// What the latest backup lacks, or why old ones cannot be deleted.
     pub problem: Option<String>,
+    /// Why the latest attempts have made no backup.
+    pub failure: Option<String>,
 }
 
 /// This broker's two roles in backups.
@@ -119,6 +121,7 @@ impl Backups {
             interval_ms: cx.config.tier.backup_interval_ms,
             unchecked_ms: self.coordinator.unchecked_ms(cx),
             problem: self.coordinator.problem(cx),
+            failure: self.coordinator.repeated_failure(),
         }
     }
 }

@@ -422,7 +422,7 @@ impl BrokerConfig {
 
     /// The partitions and the replication factor that the broker asks for when it creates a client's topic. As in
     /// Kafka, what this broker does not set is -1, and left to the controller.
-    pub(crate) fn requested_topic_size(&self) -> (i32, i16) {
+    pub fn requested_topic_size(&self) -> (i32, i16) {
         let is_set = |name| self.values.set(name).is_some();
         let partitions = is_set("num.partitions").then_some(self.num_partitions);
         let factor = is_set("default.replication.factor").then_some(self.default_replication_factor);

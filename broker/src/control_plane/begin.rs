@@ -7,6 +7,7 @@ use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
+use crate::api::health::HealthQuery;
 use crate::api::liveness::BrokerLiveness;
 use crate::api::next::NextAction;
 use crate::api::{
@@ -255,13 +256,19 @@ impl ControlPlane {
             Request::DescribeDelegationToken(request) => {
                 NextAction::respond(delegation_tokens::describe(cx, &caller, request))
             }
-            Request::DescribeConfigs(request) => NextAction::respond(describe_configs::respond(
-                cx,
-                replicas,
-                &mut self.shares,
-                version,
-                request,
-            )),
+            Request::DescribeConfigs(request) => match HealthQuery::of(&request) {
+                Some(query) => {
+                    cx.job(Job::Health(id, query));
+                    NextAction::Wait(PendingState::List(None))
+                }
+                None => NextAction::respond(describe_configs::respond(
+                    cx,
+                    replicas,
+                    &mut self.shares,
+                    version,
+                    request,
+                )),
+            },
             Request::AlterConfigs(request) => {
                 alter_configs::replace(cx, id, request).map(PendingState::AlterConfigs)
             }

@@ -58,6 +58,8 @@ pub struct MetricsSnapshot {
     pub storage_health: StorageHealth,
     /// The numbers of this broker's replicas that are out of sync and do not get closer to their leaders, by leader.
     pub stuck_replicas: BTreeMap<BrokerId, usize>,
+    /// For how long each in-sync follower has held back a commit in a partition that this broker leads.
+    pub follower_delays_ms: BTreeMap<BrokerId, u64>,
     /// The age of the oldest record that waits for a background sync; `None` if those are switched off.
     pub unsynced_age_ms: Option<u64>,
     /// The number of topics whose replicas have all lost power in the last day, and that may have parts of transactions.
@@ -91,6 +93,8 @@ pub struct MetricsSnapshot {
     pub dirs: Vec<LogDirMetrics>,
     /// The groups that this broker coordinates.
     pub groups: Vec<GroupMetrics>,
+    /// The membership of each of those groups, by its id.
+    pub memberships: BTreeMap<Str, GroupMembership>,
     /// The queues of its share groups, from [`MetricsSnapshot::add_share_queue`].
     pub queues: Vec<QueueMetrics>,
     /// Its share groups with a partition whose queue has not been reported for some time.
@@ -156,6 +160,8 @@ pub struct MetricsSnapshot {
     remote_offsets: Vec<RemoteOffset>,
     /// Offsets in this broker's own logs whose timestamps no [`TimestampLookup`] can read.
     undated: Vec<RemoteOffset>,
+    /// See [`MetricsSnapshot::take_own_backlogs`].
+    own_backlogs: Vec<RemoteOffset>,
     /// See [`MetricsSnapshot::take_deleted`].
     deleted: Vec<DeletedOffsets>,
 }
@@ -325,6 +331,15 @@ pub struct GroupMetrics {
     pub lags: Vec<GroupLag>,
 }
 
+/// What a group's members have to do with its lag.
+#[derive(Clone, Debug, Default)]
+pub struct GroupMembership {
+    /// A number that rises with each rebalance.
+    pub generation: i32,
+    /// The topics with commits to which its present members do not subscribe.
+    pub left_topics: Vec<Str>,
+}
+
 /// A share group's records in a topic, by state.
 #[derive(Clone, Debug)]
 pub struct QueueMetrics {
@@ -356,6 +371,8 @@ pub struct RemoteOffset {
     pub records: Option<u64>,
     /// Without a commit, the lag begins at the partition's first record, and `offset` is only a lower bound of that.
     pub is_committed: bool,
+    /// The partition's last stable offset, if an open transaction is known to hold it back.
+    pub held_at: Option<i64>,
     lag: (usize, usize),
 }
 
@@ -441,6 +458,8 @@ struct LagOffset {
 enum SnapshotCursor {
     #[default]
     BrokerState,
+    /// The followers of the partitions after this one.
+    Followers(Option<LogKey>),
     /// Topics after this one.
     Topics(Option<TopicId>),
     /// Groups after this one, once all offsets of the previous groups are processed.
@@ -517,6 +536,8 @@ impl MetricsSnapshot {
     pub fn forget_names(&mut self) {
         self.lacks_names = true;
         self.lag_details.clear();
+        self.memberships.clear();
+        self.own_backlogs.clear();
         self.deleted.clear();
         self.queues.clear();
         self.unknown_queues.clear();
@@ -560,6 +581,7 @@ impl MetricsSnapshot {
             offset,
             records,
             is_committed: true,
+            held_at: None,
             lag,
         });
     }
@@ -649,6 +671,11 @@ impl MetricsSnapshot {
         undated
     }
 
+    /// Takes the offsets in this broker's own logs behind which records wait for a group.
+    pub fn take_own_backlogs(&mut self) -> Vec<RemoteOffset> {
+        std::mem::take(&mut self.own_backlogs)
+    }
+
     /// Takes the commits that lie before the start of one of this broker's own logs.
     pub fn take_deleted(&mut self) -> Vec<DeletedOffsets> {
         std::mem::take(&mut self.deleted)
@@ -690,6 +717,7 @@ impl MetricsSnapshot {
             offset,
             records,
             is_committed: of.committed.is_some(),
+            held_at: None,
             lag: of.lag,
         }
     }

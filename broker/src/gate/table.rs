@@ -20,6 +20,7 @@ use klamm_security::acl::{CLUSTER, ResourceType};
 use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::{OPERATIONS_OMITTED, RequestContext, message};
 use super::{cluster, groups, settings, share, streams, topics, transactions};
+use crate::api::health::HealthQuery;
 use crate::codec::{Request, Response};
 
 /// Turns the rows into a `match`, so a missing one does not compile. Ordinary arms may come first.
@@ -69,6 +70,8 @@ pub(super) fn apply(client: &RequestContext<'_>, request: Request) -> Authorizat
             Some(queue) => group(Describe, queue.group).and_then(|()| topic(Describe, queue.topic)),
             None => cluster(DescribeConfigs),
         },
+        HealthQuery::PROBLEMS => cluster(Describe),
+        HealthQuery::LAG_CAUSES => group(Describe, name),
         _ => cluster(DescribeConfigs),
     };
     // For fields that older versions of a response lack.

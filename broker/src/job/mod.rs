@@ -45,6 +45,7 @@ use report::{ReadReport, ReportDone};
 use schemas::SchemaUse;
 use tier::{TierDone, TierJob};
 
+use crate::api::health::HealthQuery;
 use crate::base::ids::Waiter;
 use crate::codec::Response;
 use crate::connection::fetch_budget::FileBudget;
@@ -75,6 +76,8 @@ pub enum Job {
     Match(MatchTopics),
     /// Make the response to a request that lists metadata.
     List(RequestId, Box<dyn FnOnce() -> Response + Send>),
+    /// Ask the node for its health. The server passes this on, and any other driver has nothing to say.
+    Health(RequestId, HealthQuery),
     /// Write the checkpoints of a directory.
     WriteCheckpoints(WriteCheckpoints),
     /// Write the cluster id into a directory.
@@ -574,7 +577,7 @@ impl Job {
             Job::Prepare(job) if job.preparation.is_bulky => return JobKind::Bulky,
             Job::Prepare(_) | Job::ReadReport(_) => return JobKind::Compute,
             Job::ReadLabels(job) => return job.kind(),
-            Job::Match(_) | Job::List(..) => return JobKind::Match,
+            Job::Match(_) | Job::List(..) | Job::Health(..) => return JobKind::Match,
             Job::WriteDeadLetters(job) if job.is_in_memory() => return JobKind::Share,
             Job::WriteDeadLetters(job) => return JobKind::Convert(job.io_queue),
             Job::Convert(ConvertRecords { read, .. }) if read.is_short() => return JobKind::Compute,
@@ -706,6 +709,7 @@ impl Job {
             Job::ReadLabels(job) => JobDone::Labels(job.run()),
             Job::WriteDeadLetters(job) => JobDone::DeadLetters(Box::new(job.run())),
             Job::ReadReport(job) => JobDone::Reported(job.read()),
+            Job::Health(id, query) => JobDone::Listed(id, Box::new(query.respond(None))),
             Job::List(id, make) => JobDone::Listed(id, Box::new(make())),
             Job::Match(mut job) => {
                 if !job.step() {

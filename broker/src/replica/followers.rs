@@ -294,6 +294,15 @@ impl Followers {
             .fold(own_end, i64::min)
     }
 
+    /// The in-sync followers that lack records below `own_end`, each with the time since it last had all.
+    pub(crate) fn delays_ms(&self, own_end: i64, now_ms: u64) -> impl Iterator<Item = (BrokerId, u64)> {
+        let behind = self
+            .all
+            .iter()
+            .filter(move |follower| follower.in_sync && follower.position.end < own_end);
+        behind.filter_map(move |follower| Some((follower.id, now_ms.saturating_sub(follower.caught_up_ms?))))
+    }
+
     /// The smallest log start offset among this leader's own and those of the followers that are alive, or that a clean
     /// election may choose when they return.
     pub(crate) fn min_start_offset(&self, own_start: i64, view: ClusterView<'_>) -> i64 {

@@ -1,7 +1,8 @@
 //! Keeps the ISRs of the partitions that this broker leads: the controller adds and removes followers at the leader's
 //! request. A leader that cannot serve a partition removes itself, and another replica takes over.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use klamm_consensus::{ControllerRequest, ControllerResponse, IsrChange};
 use klamm_protocol::ErrorCode;
@@ -222,6 +223,36 @@ impl Replicas {
             self.isrs.dirty.insert(key);
             self.isrs.retry_ms = cx.now.elapsed_ms + RETRY_MS;
         }
+    }
+
+    /// Raises each follower's entry to the longest time for which it has held back a commit, in up to `most` partitions
+    /// after `after`. Returns the last of them.
+    pub(crate) fn add_follower_delays(
+        &self,
+        cx: &Context,
+        after: Option<LogKey>,
+        most: usize,
+        delays_ms: &mut BTreeMap<BrokerId, u64>,
+    ) -> Option<LogKey> {
+        let mut last = None;
+        for key in self
+            .isrs
+            .led
+            .range((after.map_or(Unbounded, Excluded), Unbounded))
+            .take(most)
+        {
+            last = Some(*key);
+            let Ok(partition) = self.leader(key) else { continue };
+            let end = partition.fetchable_end();
+            if partition.high_watermark() == end {
+                continue;
+            }
+            for (id, delay_ms) in partition.followers.delays_ms(end, cx.now.elapsed_ms) {
+                let longest_ms = delays_ms.entry(id).or_default();
+                *longest_ms = delay_ms.max(*longest_ms);
+            }
+        }
+        last
     }
 
     pub(crate) fn failed_isr_updates(&self) -> u64 {

@@ -284,14 +284,6 @@ impl Certificates {
         held.iter().map(status).collect()
     }
 
-    /// When the certificate of each listener expires, in milliseconds since 1970.
-    pub(super) fn expiry_times(&self) -> Vec<(String, i64)> {
-        let statuses = self.statuses().into_iter();
-        statuses
-            .filter_map(|status| Some((status.listener, status.ends_ms?)))
-            .collect()
-    }
-
     fn warn_of_expiry(&self, now_ms: i64) {
         for (listener, held) in lock(&self.held).iter_mut() {
             let Some(facts) = held.keys.certificate() else {

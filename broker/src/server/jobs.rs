@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 
 use super::event_sink::EventSink;
 use super::fair::FairQueue;
+use super::health::{self, HealthSource};
 use super::lock::lock;
 use super::mailboxes::Mailboxes;
 use super::rates::CleanerThrottle;
@@ -51,6 +52,7 @@ pub(super) struct Jobs {
     mailboxes: Arc<Mailboxes>,
     /// The schema registry, once it is available, for topics that accept only registered schemas.
     pub(super) schemas: OnceLock<Arc<dyn SchemaRegistry>>,
+    pub(super) health: OnceLock<HealthSource>,
 }
 
 impl Jobs {
@@ -63,6 +65,7 @@ impl Jobs {
             cleaner: Arc::new(CleanerThrottle::new()),
             mailboxes,
             schemas: OnceLock::new(),
+            health: OnceLock::new(),
         }
     }
 
@@ -73,6 +76,11 @@ impl Jobs {
 
     /// Runs a job once its kind has a free thread.
     pub(super) fn queue(self: &Arc<Self>, job: Job, to: &Arc<impl EventSink>) {
+        if let Job::Health(id, query) = &job
+            && let Some(source) = self.health.get()
+        {
+            return health::respond(&self.runtime, Arc::clone(source), *id, query.clone(), to);
+        }
         let Some(account) = self.account(&job) else { return };
         let kind = job.kind();
         let mut queues = lock(&self.queues);

@@ -27,6 +27,7 @@ mod event_sink;
 mod fair;
 mod follower_sends;
 mod frames;
+mod health;
 mod incarnation;
 mod inline_writer;
 mod io_queues;
@@ -76,6 +77,7 @@ pub use clients::ClientLoad;
 pub use driver::ApplyLoggers;
 use driver::Driver;
 use event_sink::EventSink;
+pub use health::{HealthEntries, HealthSource};
 pub use incarnation::{is_secret_incarnation, secret_incarnation};
 use klamm_security::Identity;
 use klamm_storage::sys::Fs;
@@ -254,6 +256,12 @@ impl Server {
     pub fn set_schema_registry(&self, registry: Arc<dyn SchemaRegistry>) {
         // No error: it is set once, at the start.
         let _ = self.driver.jobs.schemas.set(registry);
+    }
+
+    /// Uses this source for the health that clients ask for. Only the first one counts.
+    pub fn set_health_source(&self, source: HealthSource) {
+        // No error: it is set once, at the start.
+        let _ = self.driver.jobs.health.set(source);
     }
 
     /// The access rules, for platform parts.

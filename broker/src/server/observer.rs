@@ -78,8 +78,6 @@ pub struct BrokerMetrics {
     pub disks: Vec<DiskMetrics>,
     /// The setting transaction.max.timeout.ms.
     pub transaction_ms_max: i64,
-    /// The certificates of the listeners, and when they expire, in milliseconds since 1970.
-    pub certificates: Vec<(String, i64)>,
     /// The CPU time under the lock of each shard, estimated from samples.
     pub shards_busy: Vec<Duration>,
     /// The CPU time under the lock of the control plane, which handles everything but Produce, Fetch and replication.
@@ -210,7 +208,6 @@ impl Observer {
             node_request_bytes: shared.for_nodes.memory.used(),
             disks: disks.collect(),
             transaction_ms_max: i64::from(config.transactions.max_timeout_ms),
-            certificates: shared.certificates.expiry_times(),
             shards_busy: driver.shards.all().iter().map(|slot| slot.busy.total()).collect(),
             node_busy: driver.busy.total(),
         }

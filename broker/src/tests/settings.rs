@@ -449,6 +449,7 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "klamm.console.session.key",
     "klamm.console.session.max.age.ms",
     "klamm.console.url",
+    "klamm.health.silences",
     "klamm.http.acls",
     "klamm.http.keystore.location",
     "klamm.http.truststore.location",

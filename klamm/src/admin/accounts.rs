@@ -6,14 +6,9 @@
 use std::collections::BTreeMap;
 
 use klamm_monitoring::account::{LeftOut, Reason, ReasonKind, RecordAccount};
+use klamm_monitoring::health::{Finding, Findings, Problem};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-/// The problem of a loss that the user has asked to tolerate.
-const SKIPPED: &str = "KlammRecordsSkipped";
-
-/// How many losses of one name `/health` lists.
-const LISTED_MAX: usize = 20;
 
 /// The kinds of parts, under the names that the console's pipeline has for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -94,6 +89,14 @@ pub(crate) fn of_services() -> Vec<TaskAccount> {
     found
 }
 
+/// The groups whose reader was deleted, so that nothing is meant to read their records.
+pub(crate) fn abandoned_groups() -> Vec<String> {
+    cfg_select! {
+        feature = "connect" => klamm_connect::worker::deleted_sink_groups(),
+        _ => Vec::new(),
+    }
+}
+
 /// The sum of each part, by its kind and name.
 pub(crate) struct PartAccounts(BTreeMap<(PartKind, String), RecordAccount>);
 
@@ -148,43 +151,33 @@ impl PartAccounts {
         })
     }
 
-    /// Adds a problem for each recent loss. A table's problems have their own words, so they only get their loss.
-    pub(crate) fn add_problems(&self, problems: &mut Vec<Value>, now_ms: i64) {
-        let mut listed: BTreeMap<&str, Vec<Loss>> = BTreeMap::new();
-        for loss in self.recent_losses(now_ms) {
-            let name = loss.problem_name();
-            match loss
+    /// Adds a finding for each recent loss, the latest of each name first. A table's findings have their own words, so they only
+    /// get their loss.
+    pub(crate) fn add_losses(&self, found: &mut Findings, now_ms: i64) {
+        let mut losses = Vec::from_iter(self.recent_losses(now_ms));
+        losses.sort_by_key(|loss| (loss.problem().name(), -loss.records.at_ms));
+        for loss in losses {
+            let problem = loss.problem();
+            let finding = match loss
                 .records
                 .latest
                 .as_ref()
                 .filter(|_| loss.part == PartKind::Table)
             {
-                None => listed.entry(name).or_default().push(loss),
                 Some(latest) => {
-                    let subject = format!(" of {} ", latest.topic);
-                    let is_about = |one: &&mut Value| {
-                        one["name"] == name
-                            && one["problem"]
-                                .as_str()
-                                .is_some_and(|text| text.contains(&subject))
+                    let is_about =
+                        |one: &&mut Finding| one.is(problem) && one.subject.as_ref() == Some(&latest.topic);
+                    let Some(finding) = found.0.iter_mut().rfind(is_about) else {
+                        continue;
                     };
-                    if let Some(problem) = problems.iter_mut().rfind(is_about) {
-                        problem["loss"] = json!(loss);
-                    }
+                    finding
                 }
+                None => found.add_about(problem, &loss.name, loss.sentence()),
+            };
+            if loss.part == PartKind::Query && loss.is_deleted() {
+                finding.advise(Problem::RecordsMissed.definition().advice);
             }
-        }
-        for (name, mut losses) in listed {
-            losses.sort_by_key(|loss| -loss.records.at_ms);
-            let rest = losses.split_off(losses.len().min(LISTED_MAX));
-            losses.sort_by(|one, other| (one.part, &one.name).cmp(&(other.part, &other.name)));
-            problems.extend(losses.iter().map(|loss| {
-                json!({ "name": name, "problem": loss.sentence(), "advice": loss.advice(), "loss": loss })
-            }));
-            if !rest.is_empty() {
-                let problem = format!("{} more problems of this kind are not listed.", rest.len());
-                problems.push(json!({ "name": name, "problem": problem, "advice": "/health/accounts has all of them." }));
-            }
+            finding.loss = Some(json!(loss));
         }
     }
 }
@@ -221,14 +214,14 @@ pub(crate) struct Loss {
 }
 
 impl Loss {
-    /// Queries and tables have names of their own, which users' alerts may rely on.
-    fn problem_name(&self) -> &'static str {
+    /// Queries and tables have problems of their own, which users' alerts may rely on.
+    fn problem(&self) -> Problem {
         match self.part {
-            _ if self.records.kind == ReasonKind::Tolerated => SKIPPED,
-            PartKind::Query => "KlammQueryDropsRows",
-            PartKind::Table if self.is_deleted() => "KlammTableDiverged",
-            PartKind::Table => "KlammTableRejects",
-            _ => "KlammRecordsMissed",
+            _ if self.records.kind == ReasonKind::Tolerated => Problem::RecordsSkipped,
+            PartKind::Query => Problem::QueryDropsRows,
+            PartKind::Table if self.is_deleted() => Problem::TableDiverged,
+            PartKind::Table => Problem::TableRejects,
+            _ => Problem::RecordsMissed,
         }
     }
 
@@ -244,25 +237,6 @@ impl Loss {
             self.records.predicate()
         )
     }
-
-    fn advice(&self) -> &'static str {
-        match self.part {
-            PartKind::Query if !self.is_deleted() => {
-                "EXPLAIN with the query's id shows a sample for each reason. See docs/use/sql.md#rows-that-are-missing."
-            }
-            _ if self.records.kind == ReasonKind::Lost => {
-                "Lengthen the topic's retention, or let its reader catch up sooner."
-            }
-            _ => {
-                "The connector's settings tolerate that. errors.log.enable=true logs each error, and a sink's errors.deadletterqueue.topic.name keeps the records."
-            }
-        }
-    }
-}
-
-/// Whether a problem is only a warning, as the user has asked to tolerate it.
-pub(crate) fn is_tolerated(problem_name: &str) -> bool {
-    problem_name == SKIPPED
 }
 
 #[cfg(test)]
@@ -282,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn each_loss_of_the_cluster_counts_once_and_has_an_alert() {
+    fn each_loss_of_the_cluster_counts_once() {
         let skipped = Reason::UNREADABLE_VALUE.tolerated();
         let tasks = [
             task(PartKind::Sink, "paused", "0", skipped, 5),
@@ -295,10 +269,10 @@ mod tests {
             task(PartKind::Query, "Q", "0_2", Reason::FILTERED, 9),
             task(PartKind::Group, "app", "", Reason::DELETED, 1),
         ];
-        let mut problems = Vec::new();
-        PartAccounts::sum(&tasks, 0).add_problems(&mut problems, 0);
+        let mut found = Findings::default();
+        PartAccounts::sum(&tasks, 0).add_losses(&mut found, 0);
         assert_eq!(
-            Vec::from_iter(problems.iter().map(|one| one["problem"].as_str().unwrap())),
+            Vec::from_iter(found.0.iter().map(|one| one.description.as_str())),
             [
                 "The query Q has lost 2 records: their keys cannot be read.",
                 "The sink paused has lost 2 records: they were deleted before they were read.",
@@ -307,10 +281,5 @@ mod tests {
                 "The sink paused has skipped 5 records: their values cannot be read.",
             ]
         );
-        let alerts = include_str!("../../../packaging/prometheus/alerts.yml");
-        for problem in problems {
-            let name = problem["name"].as_str().unwrap();
-            assert!(alerts.contains(&format!("- alert: {name}\n")), "{name}");
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! The keys of the broker's listeners, of the HTTP ports and of outgoing connections, in health and metrics.
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::fmt;
 
 use klamm_broker::server::BrokerMetrics;
@@ -8,12 +9,10 @@ use klamm_support::key_watcher::outgoing_refusals;
 
 use super::metrics::MetricWriter;
 
-/// How long before its expiry a certificate should be renewed.
-const RENEWAL_MS: i64 = 14 * DAY_MS;
 const DAY_MS: i64 = 86_400_000;
 
-const REFUSAL_ADVICE: &str =
-    "Correct the file or the setting. Until then, the last good store stays in use, if there was one.";
+/// A short-lived certificate is due in this last part of its lifetime. Tools such as cert-manager renew it when a third is left.
+const LIFETIME_PARTS: i64 = 4;
 
 /// The keys of all ports. A part that runs alone has no figures of a broker.
 fn statuses(figures: Option<&BrokerMetrics>) -> Vec<KeyStatus> {
@@ -21,77 +20,68 @@ fn statuses(figures: Option<&BrokerMetrics>) -> Vec<KeyStatus> {
     of_broker.cloned().chain(klamm_http::key_statuses()).collect()
 }
 
-/// When the certificate of each port expires, in milliseconds since 1970.
-fn expiry_times(figures: Option<&BrokerMetrics>) -> Vec<(String, i64)> {
-    let of_broker = figures.iter().flat_map(|figures| &figures.certificates);
-    let of_http = klamm_http::key_statuses().into_iter();
-    let of_http = of_http.filter_map(|status| Some((status.listener, status.ends_ms?)));
-    of_broker.cloned().chain(of_http).collect()
-}
-
-/// Passes each problem's name, description and advice to `report`.
 pub(super) fn report_problems(
-    figures: &BrokerMetrics,
-    report: &mut dyn FnMut(&'static str, String, &'static str),
+    figures: Option<&BrokerMetrics>,
+    with_names: bool,
+    now_ms: i64,
+    found: &mut Findings,
 ) {
-    let ends = |ends_ms: i64| match ends_ms - figures.now_ms {
+    let ends = |problem: Problem, ends_ms: Option<i64>, lifetime_ms: i64| match ends_ms? - now_ms {
         ..0 => Some("has expired".to_owned()),
-        left_ms @ 0..RENEWAL_MS => Some(format!("ends in {} days", left_ms / DAY_MS)),
+        left_ms if left_ms < problem.limit_ms().min(lifetime_ms / LIFETIME_PARTS) => {
+            Some(format!("ends in {} days", left_ms / DAY_MS))
+        }
         _ => None,
     };
-    for (listener, ends_ms) in expiry_times(Some(figures)) {
-        if let Some(ends) = ends(ends_ms) {
-            report(
-                "KlammCertificateEnds",
+    let reason = |refusals: &[String]| {
+        if with_names {
+            refusals.join("; ")
+        } else {
+            "the log says why".to_owned()
+        }
+    };
+    for status in statuses(figures) {
+        let listener = &status.listener;
+        if let Some(ends) = ends(Problem::CertificateEnds, status.ends_ms, status.lifetime_ms) {
+            found.add_about(
+                Problem::CertificateEnds,
+                listener,
                 format!("The certificate of the listener {listener} {ends}."),
-                "Put a new one in its file: the broker takes it up without a restart.",
             );
         }
+        if !status.refusals.is_empty() {
+            let reason = reason(&status.refusals);
+            let what =
+                format!("The listener {listener} has refused its new key store or trust store: {reason}.");
+            found.add_about(Problem::CertificateRefused, listener, what);
+        }
+        if let Some(ends) = ends(
+            Problem::AuthorityEnds,
+            status.authority_ends_ms,
+            status.authority_lifetime_ms,
+        ) {
+            let what =
+                format!("The certificate of an authority that the listener {listener} depends on {ends}.");
+            found.add_about(Problem::AuthorityEnds, listener, what);
+        }
     }
-    let reason = |refusals: &[String]| match figures.snapshot.lacks_names {
-        true => "the log says why".to_owned(),
-        false => refusals.join("; "),
-    };
     let outgoing = outgoing_refusals();
     if !outgoing.is_empty() {
         let reason = reason(&outgoing);
-        report(
-            "KlammCertificateRefused",
-            format!("Outgoing connections have refused their new key store or trust store: {reason}."),
-            REFUSAL_ADVICE,
-        );
-    }
-    for status in statuses(Some(figures)) {
-        let listener = &status.listener;
-        if !status.refusals.is_empty() {
-            let reason = reason(&status.refusals);
-            report(
-                "KlammCertificateRefused",
-                format!("The listener {listener} has refused its new key store or trust store: {reason}."),
-                REFUSAL_ADVICE,
-            );
-        }
-        if let Some(ends) = status.authority_ends_ms.and_then(ends) {
-            report(
-                "KlammAuthorityEnds",
-                format!("The certificate of an authority that the listener {listener} depends on {ends}."),
-                "Renew it in the trust store, or in the chain of the key store: docs/operate/security.md#change-the-ca.",
-            );
-        }
+        let what = format!("Outgoing connections have refused their new key store or trust store: {reason}.");
+        found.add(Problem::CertificateRefused, what);
     }
 }
 
 pub(super) fn write_metrics(figures: Option<&BrokerMetrics>, out: &mut MetricWriter<'_>) -> fmt::Result {
     let seconds = |ms: i64| ms as f64 / 1000.0;
-    let (ends, statuses) = (expiry_times(figures), statuses(figures));
-    let ends = ends
-        .iter()
-        .map(|(listener, ends_ms)| ([("listener", listener.as_str())], seconds(*ends_ms)));
-    let help = "Expiry of a listener's certificate, in seconds since 1970.";
-    out.gauges("klamm_certificate_end_timestamp_seconds", help, ends)?;
+    let statuses = statuses(figures);
     let labelled = statuses
         .iter()
         .map(|status| ([("listener", status.listener.as_str())], status));
+    let ends = (labelled.clone()).filter_map(|(labels, status)| Some((labels, seconds(status.ends_ms?))));
+    let help = "Expiry of a listener's certificate, in seconds since 1970.";
+    out.gauges("klamm_certificate_end_timestamp_seconds", help, ends)?;
     let ends =
         (labelled.clone()).filter_map(|(labels, status)| Some((labels, seconds(status.authority_ends_ms?))));
     let help = "First expiry of an authority that a listener depends on, in seconds since 1970.";

@@ -17,7 +17,7 @@ pub(crate) mod tables;
 mod viewer;
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -27,10 +27,15 @@ use axum::http::{StatusCode, header};
 use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use klamm_broker::server::{BrokerMetrics, Observer};
+use klamm_broker::HealthQuery;
+use klamm_broker::server::{BrokerMetrics, HealthEntries, HealthSource, Observer};
 use klamm_client::Options;
 use klamm_http::{CachedValue, ListWork, PlatformService, WorkStatus, origin};
+use klamm_monitoring::health::{Findings, HealthList, Silence};
+use klamm_monitoring::lag::LagCause;
+use klamm_monitoring::{LAG_CAUSES_RESOURCE, PROBLEMS_RESOURCE};
 use klamm_support::clock::unix_ms;
+use klamm_support::sync::lock;
 use serde_json::{Value, json};
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
@@ -39,14 +44,17 @@ use self::accounts::{PartAccounts, TaskAccount};
 pub(crate) use self::health::cluster::AdminPeers;
 use self::health::cluster::{HealthReport, NODE_PATH, PeerHealth};
 use self::health::node_signature::{NodeKeys, now_seconds};
-use self::health::readiness;
+use self::health::replicas::{FragileTopics, GrowthWatch, topics_without_spare};
+use self::health::settings::{SettingsDifference, SettingsWatch};
+use self::health::slow_writes::WriteWatch;
 use self::health::voters::VoterWatch;
+use self::health::{Observations, readiness};
 use self::lag::remote::OtherBrokers;
 use self::metrics::history::History;
 use self::metrics::kafka_names::KafkaNames;
 use self::metrics::partitions::PartitionMetrics;
 use self::metrics::process::IdleMeter;
-use self::metrics::{history, traffic};
+use self::metrics::{HealthMetrics, history, traffic};
 use self::standby::{MirrorReports, MirrorStatus};
 pub(crate) use self::viewer::Viewers;
 use crate::primary_hold::PrimaryHold;
@@ -63,6 +71,10 @@ const GROUP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after such a check is this many times as long as the check, and at least a second.
 const GROUP_CHECK_PAUSE_FACTOR: u32 = 100;
 
+// The broker and the commands share no crate that could have these numbers.
+const _: () =
+    assert!(HealthQuery::PROBLEMS == PROBLEMS_RESOURCE && HealthQuery::LAG_CAUSES == LAG_CAUSES_RESOURCE);
+
 /// The sources of the figures: the broker and the parts in this process, and other brokers for the lag of its groups.
 #[derive(Clone)]
 struct Sources {
@@ -70,6 +82,9 @@ struct Sources {
     parts: Arc<[ListWork]>,
     others: OtherBrokers,
     voters: VoterWatch,
+    settings: SettingsWatch,
+    writes: Arc<Mutex<WriteWatch>>,
+    growth: Arc<Mutex<GrowthWatch>>,
     mirrors: MirrorReports,
     hold: PrimaryHold,
     viewers: Viewers,
@@ -77,7 +92,7 @@ struct Sources {
 }
 
 /// The admin port of this broker; `options` connect to all brokers of its cluster. Readiness is not reported before
-/// `ports_opened` is set.
+/// `ports_opened` is set. The second result gives the same health to clients of the broker, also if the port stays closed.
 pub(crate) fn part(
     observer: Observer,
     viewers: Viewers,
@@ -86,9 +101,12 @@ pub(crate) fn part(
     peers: AdminPeers,
     hold: PrimaryHold,
     ports_opened: Arc<SetOnce<()>>,
-) -> PlatformService {
+) -> (PlatformService, HealthSource) {
     let sources = Sources {
         voters: VoterWatch::new(observer.clone(), options.clone()),
+        settings: SettingsWatch::new(options.clone()),
+        writes: Arc::new(Mutex::new(WriteWatch::new(unix_ms()))),
+        growth: Arc::default(),
         observer,
         parts,
         others: OtherBrokers::new(options),
@@ -106,6 +124,9 @@ pub(crate) fn part(
         .route("/history/traffic", get(traffic::get_traffic))
         .with_state((traffic::Traffic::start(sources.observer.clone()), sources.clone()));
     let cached = HealthCache::default();
+    let for_clients = (cached.clone(), sources.clone());
+    let source: HealthSource =
+        Arc::new(move |query| -> HealthEntries { Box::pin(respond_to_client(for_clients.clone(), query)) });
     let peers = PeerHealth::new(peers);
     let cluster = Router::new()
         .route("/health/cluster", get(get_cluster_health))
@@ -142,7 +163,7 @@ pub(crate) fn part(
         history.stop();
         checking.abort();
     });
-    part
+    (part, source)
 }
 
 /// A consumer whose records were deleted skips them and commits, and then nothing shows its loss any more. So this looks as
@@ -155,6 +176,7 @@ async fn check_groups(sources: Sources, peers: PeerHealth) {
         let began = tokio::time::Instant::now();
         let own = async {
             let mut figures = sources.observer.figures().await;
+            lock(&sources.writes).observe(&figures);
             sources
                 .others
                 .complete(&mut figures, &sources.observer.image())
@@ -163,7 +185,8 @@ async fn check_groups(sources: Sources, peers: PeerHealth) {
         let others = async {
             if is_urgent {
                 let node = sources.observer.standing().0.node_id;
-                let mut report = HealthReport::of_node(String::new(), node, Vec::new(), Vec::new());
+                let mut report =
+                    HealthReport::of_node(String::new(), node, HealthList::default(), Vec::new());
                 peers
                     .complete(&mut report, &sources.observer.image(), false)
                     .await;
@@ -182,11 +205,16 @@ async fn check_groups(sources: Sources, peers: PeerHealth) {
 pub(crate) fn with_metrics(mut part: PlatformService) -> PlatformService {
     let work = Arc::clone(&part.work);
     let tell = get(move || {
-        std::future::ready(text_response(metrics::text(
-            None,
-            work(),
-            accounts::of_services(),
-        )))
+        let work = work();
+        let accounts = accounts::of_services();
+        let mut found = Findings::default();
+        health::check_process(None, &work, unix_ms(), &mut found);
+        PartAccounts::sum(&accounts, unix_ms()).add_losses(&mut found, unix_ms());
+        let health = HealthMetrics {
+            findings: HealthList::new(found.0, &[]),
+            ..HealthMetrics::default()
+        };
+        std::future::ready(text_response(metrics::text(None, work, accounts, health)))
     });
     part.router = part.router.route("/metrics", tell);
     part
@@ -204,18 +232,85 @@ impl Sources {
         (figures, Vec::new())
     }
 
-    /// The data for one scrape.
-    async fn scrape(&self, head: &Parts) -> (BrokerMetrics, Vec<WorkStatus>) {
+    /// Whether a scrape gets the series with names.
+    fn scrapes_names(&self, head: &Parts) -> bool {
         let with_names = self.viewers.sees_names(head);
         if !with_names {
             self.viewers.warn_once();
         }
-        self.show(self.cluster_figures().await, with_names)
+        with_names
+    }
+
+    /// Judges the node by these figures, and by what it has seen before. It asks no other node.
+    fn judge(
+        &self,
+        figures: BrokerMetrics,
+        mirrors: MirrorStatus,
+        settings: Option<SettingsDifference>,
+        with_names: bool,
+    ) -> JudgedNode {
+        let config = self.observer.standing().0;
+        let image = self.observer.image();
+        let observed = Observations {
+            silences: health::silences(&image, figures.now_ms),
+            lag_causes: self.others.lag_causes(),
+            fragile_topics: FragileTopics {
+                single_replica: lock(&self.growth).single_replica_topics(
+                    &figures.snapshot,
+                    &config,
+                    figures.now_ms,
+                ),
+                without_spare: topics_without_spare(&config, &image),
+            },
+            slow_writes: lock(&self.writes).observe(&figures),
+            settings,
+        };
+        let (figures, work) = self.show(figures, with_names);
+        let mut found = health::of_node(&figures, &work, &observed);
+        mirrors.problems(&mut found);
+        for finding in &mut found.0 {
+            finding.nodes = vec![config.node_id];
+        }
+        let snapshot = &figures.snapshot;
+        let health = NodeHealth {
+            is_ready: snapshot.is_registered,
+            is_broker: !snapshot.is_only_controller,
+            backup_unchecked_ms: snapshot.backup.as_ref().and_then(|backup| backup.unchecked_ms),
+            found,
+            accounts: self.accounts(&mirrors, with_names),
+        };
+        JudgedNode {
+            figures,
+            work,
+            mirrors,
+            health,
+        }
+    }
+
+    /// Judges the node after it has asked the others for what only they know.
+    async fn judge_in_cluster(&self, with_names: bool) -> JudgedNode {
+        let image = self.observer.image();
+        let own = self.observer.standing().0.node_id;
+        let figures = async { (self.mirror_status(with_names).await, self.cluster_figures().await) };
+        let ((mirrors, figures), settings) = tokio::join!(figures, self.settings.compare(&image, own));
+        self.judge(figures, mirrors, settings, with_names)
+    }
+
+    fn silences(&self) -> Vec<Silence> {
+        health::silences(&self.observer.image(), unix_ms())
+    }
+
+    /// The findings of this node, with the losses that it knows.
+    fn list(&self, health: &NodeHealth) -> HealthList {
+        let mut found = health.found.clone();
+        PartAccounts::sum(&health.accounts, unix_ms()).add_losses(&mut found, unix_ms());
+        HealthList::new(found.0, &self.silences())
     }
 
     /// One scrape with the names of Kafka's exporters.
     async fn kafka_text(&self, head: &Parts) -> String {
-        let (figures, config) = (self.scrape(head).await.0, self.observer.standing().0);
+        let (figures, _) = self.show(self.cluster_figures().await, self.scrapes_names(head));
+        let config = self.observer.standing().0;
         let snapshot = &figures.snapshot;
         let mut partitions = PartitionMetrics::default();
         if !snapshot.lacks_names && !snapshot.is_only_controller {
@@ -249,20 +344,24 @@ impl Sources {
         all
     }
 
-    /// Removes the positions of records that the caller may not read from a list of problems.
-    fn hide_positions(&self, head: &Parts, health: &mut Value) {
-        let problems = health["problems"].as_array_mut().into_iter().flatten();
-        for loss in problems.filter_map(|problem| problem.get_mut("loss")) {
+    /// Adds a list to a response, without the positions of records that the caller may not read.
+    fn with_list(&self, head: &Parts, mut response: Value, list: HealthList) -> Json<Value> {
+        let mut list = list.shortened();
+        for loss in list.all_mut().filter_map(|finding| finding.loss.as_mut()) {
             accounts::hide_position(loss, &|topic| self.viewers.reads_topic(head, topic));
         }
+        response["problems"] = json!(list.problems);
+        response["silenced"] = json!(list.silenced);
+        response["notes"] = json!(list.notes);
+        Json(response)
     }
 
-    fn with_losses(&self, head: &Parts, NodeHealth { mut health, accounts }: NodeHealth) -> Json<Value> {
-        if let Some(problems) = health["problems"].as_array_mut() {
-            PartAccounts::sum(&accounts, unix_ms()).add_problems(problems, unix_ms());
+    fn health_response(&self, head: &Parts, health: &NodeHealth) -> Json<Value> {
+        let mut response = json!({ "ready": health.is_ready, "role": role(health.is_broker) });
+        if let Some(unchecked_ms) = health.backup_unchecked_ms {
+            response["backup_unchecked_seconds"] = json!(unchecked_ms / 1000);
         }
-        self.hide_positions(head, &mut health);
-        Json(health)
+        self.with_list(head, response, self.list(health))
     }
 
     async fn mirror_status(&self, with_names: bool) -> MirrorStatus {
@@ -288,10 +387,21 @@ fn refuse(status: StatusCode, sentence: &str) -> Response {
 }
 
 async fn get_metrics(State(sources): State<Sources>, head: Parts) -> Response {
-    let (figures, work) = sources.scrape(&head).await;
-    let mirrors = sources.mirror_status(false).await;
-    let accounts = sources.accounts(&mirrors, !figures.snapshot.lacks_names);
-    let own = metrics::text(Some((figures, mirrors)), work, accounts);
+    let with_names = sources.scrapes_names(&head);
+    let JudgedNode {
+        figures,
+        work,
+        mirrors,
+        health,
+    } = sources.judge_in_cluster(with_names).await;
+    let mut silences = sources.silences();
+    silences.retain(|silence| with_names || silence.subject.is_none());
+    let judged = HealthMetrics {
+        findings: sources.list(&health),
+        silences,
+        lag_causes: sources.others.lag_causes(),
+    };
+    let own = metrics::text(Some((figures, mirrors)), work, health.accounts, judged);
     match origin::host(&head.uri, &head.headers).is_some_and(|host| host.ends_with(EXPORTER_PORT)) {
         true => text_response(own.trim_end_matches("# EOF\n").to_owned() + &sources.kafka_text(&head).await),
         false => text_response(own),
@@ -334,15 +444,15 @@ async fn get_readiness(State(sources): State<Sources>, head: Parts) -> Response 
     // Readiness must not wait for other brokers.
     let figures = sources.observer.figures().await;
     let with_names = sources.viewers.sees_names(&head);
-    let (is_ready, Json(health)) = tell(sources.show(figures, with_names));
-    let accounts = sources.accounts(&MirrorStatus::default(), with_names);
-    let health = sources.with_losses(&head, NodeHealth { health, accounts });
-    let status = if is_ready {
+    let health = sources
+        .judge(figures, MirrorStatus::default(), None, with_names)
+        .health;
+    let status = if health.is_ready {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    (status, health).into_response()
+    (status, sources.health_response(&head, &health)).into_response()
 }
 
 /// One response of `/health` without names, and one with them.
@@ -350,31 +460,67 @@ type HealthCache = [CachedValue<NodeHealth>; 2];
 
 #[derive(Clone)]
 struct NodeHealth {
+    is_ready: bool,
+    is_broker: bool,
+    backup_unchecked_ms: Option<u64>,
     /// Without the losses.
-    health: Value,
+    found: Findings,
     accounts: Vec<TaskAccount>,
+}
+
+/// A node's health, and the figures that it follows from.
+struct JudgedNode {
+    figures: BrokerMetrics,
+    work: Vec<WorkStatus>,
+    mirrors: MirrorStatus,
+    health: NodeHealth,
 }
 
 /// Responds with the same problems as the readiness check, but always with status 200.
 async fn get_health(State((cached, sources)): State<(HealthCache, Sources)>, head: Parts) -> Json<Value> {
     let own = own_health(&cached, &sources, sources.viewers.sees_names(&head)).await;
-    sources.with_losses(&head, own)
+    sources.health_response(&head, &own)
 }
 
 async fn own_health(cached: &HealthCache, sources: &Sources, with_names: bool) -> NodeHealth {
-    let look = async {
-        let mirrors = sources.mirror_status(with_names).await;
-        let (_, Json(mut health)) = tell(sources.show(sources.cluster_figures().await, with_names));
-        if let Some(problems) = health["problems"].as_array_mut() {
-            mirrors.problems(&mut |name, what, advice| {
-                problems.push(json!({ "name": name, "problem": what, "advice": advice }));
-            });
-        }
-        let accounts = sources.accounts(&mirrors, with_names);
-        Ok(NodeHealth { health, accounts })
-    };
+    let look = async { Ok(sources.judge_in_cluster(with_names).await.health) };
     let Ok(health) = cached[usize::from(with_names)].get::<Infallible>(look).await;
     health
+}
+
+/// Responds to a client of the broker, which has checked its rights.
+async fn respond_to_client(
+    (cached, sources): (HealthCache, Sources),
+    query: HealthQuery,
+) -> Vec<(String, String)> {
+    let health = own_health(&cached, &sources, true).await;
+    match query {
+        HealthQuery::Problems(_) => {
+            let findings = sources.list(&health).shortened().into_all();
+            let entries = findings.map(|mut finding| {
+                if let Some(loss) = &mut finding.loss {
+                    accounts::hide_position(loss, &|_| false);
+                }
+                (finding.name.clone(), json!(finding).to_string())
+            });
+            entries.collect()
+        }
+        HealthQuery::LagCauses(group) => {
+            let causes = sources.others.lag_causes();
+            let entries = causes.get(&group).into_iter().flatten().map(|one| {
+                let mut cause = one.cause.clone();
+                // The client looks the id up with its own rights.
+                if let LagCause::OpenTransaction { transactional_id, .. } = &mut cause {
+                    *transactional_id = None;
+                }
+                (
+                    LagCause::entry_name(one.topic_id.0, one.partition.1),
+                    json!(cause).to_string(),
+                )
+            });
+            entries.collect()
+        }
+    }
 }
 
 /// With `peers=false`, it has only the problems of this node.
@@ -390,9 +536,11 @@ async fn get_cluster_health(
             .complete(&mut report, &sources.observer.image(), with_names)
             .await;
     }
-    let mut health = report.json(unix_ms());
-    sources.hide_positions(&head, &mut health);
-    Json(health)
+    sources.with_list(
+        &head,
+        report.heading(),
+        report.list(&sources.silences(), unix_ms()),
+    )
 }
 
 /// Responds with the account of each part of the cluster. A mirror also has its `topics`.
@@ -427,26 +575,15 @@ async fn get_node_health(State((cached, sources)): State<(HealthCache, Sources)>
 }
 
 async fn own_report(cached: &HealthCache, sources: &Sources, with_names: bool) -> HealthReport {
-    let NodeHealth { mut health, accounts } = own_health(cached, sources, with_names).await;
-    let problems = health["problems"].take();
-    let (image, node) = (sources.observer.image(), sources.observer.standing().0.node_id);
-    let problems = serde_json::from_value(problems).expect("a problem has a name, a description and advice");
-    HealthReport::of_node(image.cluster_id.to_string(), node, problems, accounts)
-}
-
-fn tell((figures, work): (BrokerMetrics, Vec<WorkStatus>)) -> (bool, Json<Value>) {
-    let problems = health::problems(&figures, &work);
-    let is_ready = problems.iter().all(|problem| !problem.keeps_clients_out);
-    let problems: Vec<_> = problems
-        .iter()
-        .map(|problem| json!({ "name": problem.name, "problem": problem.what, "advice": problem.advice }))
-        .collect();
-    let role = role(!figures.snapshot.is_only_controller);
-    let mut health = json!({ "ready": is_ready, "role": role, "problems": problems });
-    if let Some(unchecked_ms) = figures.snapshot.backup.and_then(|backup| backup.unchecked_ms) {
-        health["backup_unchecked_seconds"] = json!(unchecked_ms / 1000);
-    }
-    (is_ready, Json(health))
+    let NodeHealth { found, accounts, .. } = own_health(cached, sources, with_names).await;
+    let findings = HealthList::new(found.0, &sources.silences()).shortened();
+    let node = sources.observer.standing().0.node_id;
+    HealthReport::of_node(
+        sources.observer.image().cluster_id.to_string(),
+        node,
+        findings,
+        accounts,
+    )
 }
 
 /// A node's role in messages for people. A broker that is also a controller is called a broker.

@@ -1,5 +1,6 @@
 //! The metrics and problems of share groups as queues. A group's coordinator reports them, like its lag (`lag/remote`).
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::fmt;
 
 use klamm_broker::control_plane::metrics::{MetricsSnapshot, QueueMetrics};
@@ -12,10 +13,9 @@ struct QueueCheck {
     count: fn(&QueueStatus) -> i64,
     metric: &'static str,
     help: &'static str,
-    problem: &'static str,
+    problem: Problem,
     /// Describes the problem from the group, the count and the topic.
     describe: fn(&str, i64, &str) -> String,
-    advice: &'static str,
 }
 
 const CHECKS: [QueueCheck; 4] = [
@@ -23,61 +23,53 @@ const CHECKS: [QueueCheck; 4] = [
         count: |status| status.expired,
         metric: "klamm_share_expired_records",
         help: "Records that were deleted before a share group finished them. It returns to 0 a day after the group has passed the last one.",
-        problem: "KlammJobsExpired",
+        problem: Problem::JobsExpired,
         describe: |group, count, topic| {
             format!(
                 "The share group {group} has lost up to {count} jobs: they were deleted from {topic} before it finished them."
             )
         },
-        advice: "Check which jobs did not run. Raise the topic's retention, or add members. If the group no longer reads the topic, delete its offsets.",
     },
     QueueCheck {
         count: |status| status.lost_dead_letters,
         metric: "klamm_share_lost_dead_letters",
         help: "Dead letters that their topic did not take. It returns to 0 a day after the last one.",
-        problem: "KlammDeadLettersLost",
+        problem: Problem::DeadLettersLost,
         describe: |group, count, topic| {
             format!("The share group {group} could not write {count} dead letters for {topic}.")
         },
-        advice: "The log has the reason. The dead letter topic has to exist, with errors.deadletterqueue.group.enable=true.",
     },
     QueueCheck {
         count: |status| status.due_after_retention,
         metric: "klamm_share_records_due_after_retention",
         help: "Delayed records that their topic's retention may delete before they are due.",
-        problem: "KlammJobsDueAfterRetention",
+        problem: Problem::JobsDueAfterRetention,
         describe: |group, count, topic| {
             format!(
                 "The share group {group} waits for {count} jobs that are due after the retention of {topic}."
             )
         },
-        advice: "Raise the topic's retention.ms above the longest delay, or the jobs are deleted before they run.",
     },
     QueueCheck {
         count: |status| status.invalid_times,
         metric: "klamm_share_invalid_times",
         help: "Records whose delivery time is ambiguous or invalid. It returns to 0 a day after the last one, unless one is still held.",
-        problem: "KlammJobTimesInvalid",
+        problem: Problem::JobTimesInvalid,
         describe: |group, count, topic| {
             format!(
                 "The share group {group} has found {count} jobs with an ambiguous or invalid time in {topic}."
             )
         },
-        advice: "Such a job runs late, or is held. The log of the partition's leader names header and offset. Write times like 2030-01-01T09:00:00+01:00.",
     },
 ];
 
-/// Reports the queues that fail a check, are at a limit or are unknown. `report` takes the name, description and advice
-/// of a problem.
-pub(crate) fn report_problems(
-    snapshot: &MetricsSnapshot,
-    report: &mut dyn FnMut(&'static str, String, &'static str),
-) {
+/// Reports the queues that fail a check, are at a limit or are unknown.
+pub(crate) fn report_problems(snapshot: &MetricsSnapshot, found: &mut Findings) {
     let queues = &snapshot.queues;
     for check in &CHECKS {
         for queue in queues.iter().filter(|queue| (check.count)(&queue.status) > 0) {
             let what = (check.describe)(&queue.group, (check.count)(&queue.status), &queue.topic);
-            report(check.problem, what, check.advice);
+            found.add_about(check.problem, &queue.group, what);
         }
     }
     let limited = queues
@@ -89,17 +81,17 @@ pub(crate) fn report_problems(
             QueueLimit::Waiting => "too many jobs wait for their time or their key",
             QueueLimit::Memory => "it has used its part of the broker's memory",
         };
-        report(
-            "KlammQueueAtLimit",
+        found.add_about(
+            Problem::QueueAtLimit,
+            group,
             format!("The share group {group} gets no later jobs from a partition of {topic}: {reason}."),
-            "klamm group queue shows the partitions. With the limit locks, look for slow members. Otherwise spread the jobs over more partitions and brokers.",
         );
     }
     for group in snapshot.unknown_queues.iter() {
-        report(
-            "KlammQueueUnknown",
+        found.add_about(
+            Problem::QueueUnknown,
+            group,
             format!("The queue of the share group {group} is unknown, so it may lose jobs unnoticed."),
-            "klamm group queue names a partition that is missing. Its leader is down or overloaded.",
         );
     }
 }
@@ -167,8 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_problem_of_a_queue_has_an_alert_with_its_name_and_advice_and_needs_the_right_to_names() {
-        let alerts = include_str!("../../../packaging/prometheus/alerts.yml");
+    fn every_problem_of_a_queue_needs_the_right_to_names() {
         let mut snapshot = MetricsSnapshot::default();
         snapshot.groups.push(GroupMetrics {
             id: "g".into(),
@@ -191,14 +182,17 @@ mod tests {
             snapshot.add_share_queue(0, &"t".into(), QueueStatus::from_entries([entry]), 0);
         }
         snapshot.unknown_queues.push("g".into());
-        let mut problems = 0;
-        report_problems(&snapshot, &mut |name, _, advice| {
-            assert!(alerts.contains(name) && alerts.contains(advice), "{name}");
-            problems += 1;
-        });
-        assert_eq!(problems, 6);
-        assert!(CHECKS.iter().all(|check| alerts.contains(check.metric)));
+        let mut found = Findings::default();
+        report_problems(&snapshot, &mut found);
+        assert_eq!(found.0.len(), 6);
+        assert!(
+            found
+                .0
+                .iter()
+                .all(|finding| finding.subject.as_deref() == Some("g"))
+        );
         snapshot.forget_names();
-        report_problems(&snapshot, &mut |name, _, _| panic!("{name} names a group"));
+        report_problems(&snapshot, &mut found);
+        assert_eq!(found.0.len(), 6);
     }
 }

@@ -1,6 +1,7 @@
 //! The metrics and problems of a standby's link and of `klamm mirror`, from their reports in a topic. A cluster without
 //! a link or a mirror reads nothing.
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +21,8 @@ use super::lag::remote::OtherBrokers;
 /// How long a request waits for new reports. After that it shows the older ones.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The accepted times since the last contact, and since the mirrors had all records.
+/// The accepted time since the last contact.
 const CONTACT_SECONDS_MAX: f64 = 30.0;
-const LAG_SECONDS_MAX: f64 = 300.0;
 
 /// Reads the reports. Clones share what was read.
 #[derive(Clone, Default)]
@@ -190,8 +190,7 @@ impl MirrorStatus {
         ]
     }
 
-    /// Reports each problem with its name, description and advice.
-    pub(crate) fn problems(&self, report: &mut dyn FnMut(&'static str, String, &'static str)) {
+    pub(crate) fn problems(&self, found: &mut Findings) {
         let is_drill = self.link.as_ref().is_some_and(MirrorProgress::is_drill);
         for progress in self.following() {
             let (contact, lag) = (
@@ -206,7 +205,9 @@ impl MirrorStatus {
                 // The age of the cut reports a drill.
                 None if progress.is_drill() => continue,
                 None if contact > CONTACT_SECONDS_MAX => "that cluster does not respond".to_owned(),
-                None if lag > LAG_SECONDS_MAX => format!("they lack {} records", progress.lag_records),
+                None if lag * 1_000.0 > Problem::MirrorBehind.limit_ms() as f64 => {
+                    format!("they lack {} records", progress.lag_records)
+                }
                 None => continue,
             };
             let advice = match progress.phase {
@@ -217,7 +218,9 @@ impl MirrorStatus {
             };
             let source = &progress.source_id;
             let what = format!("The mirrors of cluster {source} are {lag:.0} seconds behind: {what}.");
-            report("KlammMirrorBehind", what, advice);
+            found
+                .add_about(Problem::MirrorBehind, source, what)
+                .advise(advice);
         }
         if self.is_standby && self.cut_seconds().is_none_or(|seconds| seconds > CUT_SECONDS_MAX) {
             let what = match self.cut_seconds() {
@@ -228,26 +231,21 @@ impl MirrorStatus {
                 }
                 None => "This standby has no complete cut, so no consistent failover is possible.".to_owned(),
             };
-            let advice = match is_drill {
-                true => "A drill runs, so nothing is copied. `klamm standby drill end` ends it.",
-                false => {
-                    "A new standby has to copy all records first. Otherwise `klamm standby` says what is wrong."
-                }
-            };
-            report("KlammStandbyCutOld", what, advice);
+            let finding = found.add(Problem::StandbyCutOld, what);
+            if is_drill {
+                finding.advise("A drill runs, so nothing is copied. `klamm standby drill end` ends it.");
+            }
         }
         if let Some(line) = &self.copied_again {
-            report(
-                "KlammStandbyTopicsIncomplete",
+            found.add(
+                Problem::StandbyTopicsIncomplete,
                 format!("This standby lacks records: {line}."),
-                "`klamm standby sync` waits for the copy. `klamm lost` reads the records that the topics had before.",
             );
         }
         if self.is_announcing() {
-            report(
-                "KlammFailoverUnannounced",
+            found.add(
+                Problem::FailoverUnannounced,
                 "The old primary does not know of the failover, and takes records if it runs.".to_owned(),
-                "Keep clients away from it until this cluster reaches it. If it is gone for good, run `klamm standby remove`.",
             );
         }
         if self.is_unconfirmed || self.is_assumed {
@@ -259,11 +257,7 @@ impl MirrorStatus {
                     "Connectors and tables wait, as the standby may have taken over while this primary was away."
                 }
             };
-            report(
-                "KlammPrimaryUnconfirmed",
-                what.to_owned(),
-                "After a failover, this cluster becomes the standby once the other one reaches it. If there was no failover, run `klamm config set --all-brokers klamm.standby.confirmed=true`.",
-            );
+            found.add(Problem::PrimaryUnconfirmed, what.to_owned());
         }
     }
 
@@ -290,16 +284,10 @@ impl MirrorStatus {
 mod tests {
     use super::*;
 
-    fn problems(status: &MirrorStatus) -> Vec<&'static str> {
-        let mut names = Vec::new();
-        status.problems(&mut |name, _, _| names.push(name));
-        let alerts = include_str!("../../../packaging/prometheus/alerts.yml");
-        assert!(
-            names
-                .iter()
-                .all(|name| alerts.contains(&format!("- alert: {name}\n")))
-        );
-        names
+    fn problems(status: &MirrorStatus) -> Vec<String> {
+        let mut found = Findings::default();
+        status.problems(&mut found);
+        found.0.into_iter().map(|finding| finding.name).collect()
     }
 
     #[test]

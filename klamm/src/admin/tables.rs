@@ -1,5 +1,6 @@
 //! Iceberg tables in the metrics, in the health, and for the console.
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::cmp::Reverse;
 use std::fmt;
 use std::sync::OnceLock;
@@ -105,50 +106,38 @@ pub(crate) fn metrics(with_names: bool, now_ms: i64, out: Gauge<'_>) -> fmt::Res
     })
 }
 
-pub(crate) fn problems(
-    with_names: bool,
-    now_ms: i64,
-    report: &mut dyn FnMut(&'static str, String, &'static str),
-) {
+pub(crate) fn problems(with_names: bool, now_ms: i64, found: &mut Findings) {
     let tables = written(with_names);
     let failing = tables
         .iter()
         .filter_map(|table| Some((&table.topic, table.error.as_ref()?)));
     for (topic, error) in failing {
-        report(
-            "KlammTableFailing",
+        found.add_about(
+            Problem::TableFailing,
+            topic,
             format!("The table of {topic} is failing: {error}."),
-            "Remove the cause before retention deletes the records. The table goes on by itself.",
         );
     }
     let differing = tables
         .iter()
         .filter_map(|table| Some((table, table.inconsistency.as_ref()?)));
     for (table, difference) in differing {
-        report(
-            "KlammTableInconsistent",
-            format!(
+        found.add_about(Problem::TableInconsistent, &table.topic, format!(
                 "The table of {} differs from its source: {difference}.",
                 table.topic
-            ),
-            if table.is_stopped {
+            )).advise(if table.is_stopped {
                 "Readers get no further records until you do that. To go on with the rows as they are, run klamm table sync with --accept-differences."
             } else {
                 "The table goes on, but its older rows stay wrong until you do that. To keep them, run klamm table sync with --accept-differences."
-            },
-        );
+            });
     }
     for table in tables.iter().filter(|table| table.has_new_rejects(now_ms)) {
-        report(
-            "KlammTableRejects",
-            format!(
+        found.add_about(Problem::TableRejects, &table.topic, format!(
                 "The table of {} has rejected records in the last day. klamm_rejects.{} has all {}, each with its reason.",
                 table.topic,
                 table.name(),
                 table.rejects
-            ),
-            "Remove the cause. Then produce those records again, or raise klamm.table.version to write the table again.",
-        );
+            ));
     }
     for table in tables.iter().filter(|table| has_diverged(table, now_ms)) {
         let TableStatus {
@@ -159,14 +148,10 @@ pub(crate) fn problems(
             ..
         } = table;
         if *compacted > 0 {
-            report(
-                "KlammTableDiverged",
-                format!(
+            found.add_about(Problem::TableDiverged, topic, format!(
                     "The table of {topic} may have deleted rows: it was behind for longer than delete.retention.ms, \
                      and compaction may have removed tombstones that it had not read."
-                ),
-                "Raise klamm.table.version to write the table again, and lengthen the topic's delete.retention.ms.",
-            );
+                )).advise("Raise klamm.table.version to write the table again, and lengthen the topic's delete.retention.ms.");
             if (missed, *rewound) == (compacted, 0) {
                 continue;
             }
@@ -179,11 +164,7 @@ pub(crate) fn problems(
                 "The table of {topic} has {rewound} offsets that the topic has lost, and lacks {missed}."
             ),
         };
-        report(
-            "KlammTableDiverged",
-            what,
-            "Lengthen the topic's retention. To write the table again from what the topic has, raise klamm.table.version.",
-        );
+        found.add_about(Problem::TableDiverged, topic, what);
     }
 }
 

@@ -310,7 +310,7 @@ impl PartsPlan {
         let parts = with_connect_for_sql(parts);
         let work = parts.iter().map(|(_, part, _)| Arc::clone(&part.work)).collect();
         let ports_opened = Arc::new(SetOnce::new());
-        let admin = admin::part(
+        let (admin, health) = admin::part(
             server.observer(),
             admin::Viewers::new(server.rights(), has_logins),
             work,
@@ -319,6 +319,7 @@ impl PartsPlan {
             hold.clone(),
             Arc::clone(&ports_opened),
         );
+        server.set_health_source(health);
         #[cfg(not(feature = "console"))]
         let sessions: Option<Arc<dyn SessionAuth>> = None;
         #[cfg(feature = "console")]

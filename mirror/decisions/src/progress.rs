@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The accepted age of a standby's last complete cut.
-pub const CUT_SECONDS_MAX: f64 = 60.0;
+pub const CUT_SECONDS_MAX: f64 = klamm_monitoring::health::Problem::StandbyCutOld.limit_ms() as f64 / 1_000.0;
 
 /// The name of the phase from the request for a drill until its writes are discarded.
 pub(crate) const DRILL_PHASE: &str = "drill";

@@ -269,6 +269,7 @@ export default {
   "{0} and {1}": "{0} et {1}",
   "Broker {0}: {1}": "Broker {0} : {1}",
   "Not all problems may be shown, as these brokers were not reached at their admin ports: {0}. The setting klamm.admin.peers lists those ports.": "Des problèmes peuvent manquer, car le port d’administration de ces brokers n’a pas répondu : {0}. Le paramètre klamm.admin.peers liste ces ports.",
+  "Silenced until {0}: {1}": "En sourdine jusqu’au {0} : {1}",
   "Broker {0} is offline.": "Le broker {0} est hors ligne.",
   "Broker {0} does not respond.": "Le broker {0} ne répond pas.",
   "Restart it. Other brokers lead its partitions if they have a replica.": "Redémarrez-le. Les autres brokers prennent le relais là où ils ont un réplica.",

@@ -53,6 +53,7 @@ export async function group({ names: [name], query: asked, signal, go, again, vi
   const members = told.members.map((one) => [one.instance ?? one.member, one.client, one.host, number(one.partitions)]);
   const columns = [[t`Partition`], [t`Committed offset`, "n.wide"], [t`End offset`, "n.wide"], [sorter(t`Lag`, "lag", asked.sort, to), "n"], [sorter(t`Lag in seconds`, "lag_seconds", asked.sort, to), "n"], [t`Member`, "wide"]];
   const undated = told.partitions.filter((one) => one.lag > 0 && one.lag_seconds === null).length;
+  const causes = [...new Set(told.partitions.filter((one) => one.cause).map((one) => `${one.cause_description} ${one.advice}`))];
   const isFree = told.members.length === 0;
   const actions = visitor.may_change && [
     h("button", { onclick: () => reset(name, api, told, isFree, again) }, t`Reset offsets`),
@@ -67,6 +68,7 @@ export async function group({ names: [name], query: asked, signal, go, again, vi
       figure(t`Members`, number(told.members.length)),
       figure(t`Coordinator`, t`Broker ${told.coordinator}`, `/brokers/${told.coordinator}`)),
     samples.length > 1 && h("section.panel.charts", { "aria-label": t`Recent history` }, chart(t`Lag over time`, samples, number)),
+    causes.slice(0, 3).map((cause) => h("p.news.small", cause)),
     queue(told.partitions),
     told.partitions.some((one) => one.committed === null && one.lag > 0) && h("p.news.small", t`Without a committed offset, a partition’s lag counts from its earliest offset.`),
     undated > 0 && h("p.news.small", t`Partitions whose lag in seconds is unknown: ${number(undated)}`),

@@ -61,14 +61,15 @@ const DETAILS = {
 };
 
 /** What is wrong, the worst first; or that all is well. */
-async function problems(cluster, brokers, { problems: told, nodes }) {
-  const translated = told.length > 0 && (await translator());
+async function problems(cluster, brokers, { problems: told, silenced = [], notes = [], nodes }) {
+  const translated = told.length + silenced.length + notes.length > 0 && (await translator());
   const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
   const found = [];
   // A node's problem is left out where the same is said of the whole cluster.
   const said = ["KlammUnderReplicated", cluster.unreplicated.count > 0 && "KlammSingleReplica"];
+  const isSilenced = (name) => silenced.some((one) => one.name === name) && !told.some((one) => one.name === name);
   const add = (names, kind, lines, advice, details) => {
-    if (!lines.length) return;
+    if (!lines.length || names.some(isSilenced)) return;
     said.push(...names);
     found.push([kind, lines.join("\n"), [withManualLinks(advice), link(details)]]);
   };
@@ -89,22 +90,27 @@ async function problems(cluster, brokers, { problems: told, nodes }) {
   add(["KlammLogDirFailed"], "bad", disks((dir) => dir.problem, (id, path) => t`Broker ${id} cannot use ${path}.`), t`See its log for the cause.`, DETAILS.KlammLogDirFull);
   add(["KlammUnderMinIsr"], "bad", partitions("under_min_isr", (all) => t`Under min ISR: ${cluster.trouble.knows_min_isr ? all : t`at least ${all}`}`), t`Writes with acks=all fail until min.insync.replicas is met.`, replicas);
   add(["KlammLogDirNearlyFull"], "warn", disks((dir) => dir.bytes > 0 && dir.free_bytes < dir.bytes / 20, (id, path) => t`Broker ${id} is low on disk space in ${path}.`), t`Delete topics, shorten their retention.ms, or enlarge the disk.`, DETAILS.KlammLogDirFull);
-  add([], "warn", partitions("behind", (all) => t`Under-replicated: ${all}`), t`Followers catch up automatically once their brokers are running.`, replicas);
+  add(["KlammUnderReplicated"], "warn", partitions("behind", (all) => t`Under-replicated: ${all}`), t`Followers catch up automatically once their brokers are running.`, replicas);
   const reached = (nodes ?? []).filter(({ error }) => !error).map(({ id }) => id);
   const unasked = brokers.filter((one) => !one.is_gone && !one.is_silent && !reached.includes(one.id)).map(({ id }) => id);
   const line = ({ problem, nodes: ids }) => (brokers.length > 1 && ids.length === 1 ? t`Broker ${ids[0]}: ${translated(problem)}` : translated(problem));
-  // Problems of one kind share their advice.
+  // Problems with the same advice stand together.
   const [lost, others] = [told.filter((one) => one.loss), told.filter((one) => !one.loss)];
   for (const name of new Set(others.map((one) => one.name))) {
-    const all = others.filter((one) => one.name === name);
-    if (!said.includes(name)) add([], "warn", all.map(line), translated(all[0].advice), DETAILS[name]);
+    const ofName = said.includes(name) ? [] : others.filter((one) => one.name === name);
+    for (const advice of new Set(ofName.map((one) => one.advice))) {
+      const all = ofName.filter((one) => one.advice === advice);
+      add([], all[0].severity === "critical" ? "bad" : "warn", all.map(line), translated(advice), DETAILS[name]);
+    }
   }
   const isWell = !found.length && !lost.length;
-  add([], "warn", single.count ? [t`Replication factor 1: ${names}`] : [], t`These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor ${Math.min(3, brokers.length)}” adds replicas.`);
+  add(["KlammSingleReplica"], "warn", single.count ? [t`Replication factor 1: ${names}`] : [], t`These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor ${Math.min(3, brokers.length)}” adds replicas.`);
   return [
     isWell && h("p.well", t`All partitions are online, and all replicas are in sync.`),
     found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", withManualLinks(problem))), h("p", advice))),
     lost.length > 0 && (await import("./losses.js")).lossList(lost.map(({ loss, advice }) => ({ ...loss, advice })), translated),
+    silenced.map((one) => h("p.news.small", t`Silenced until ${new Date(one.silenced_until_ms).toLocaleString()}: ${translated(one.problem)}`)),
+    notes.map((one) => h("p.news.small", translated(one.problem), " ", withManualLinks(translated(one.advice)))),
     unasked.length > 0 && h("p.news.small", t`Not all problems may be shown, as these brokers were not reached at their admin ports: ${unasked.join(", ")}. The setting klamm.admin.peers lists those ports.`),
   ];
 }

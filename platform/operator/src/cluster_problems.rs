@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use klamm_monitoring::health::{Finding, HealthList, Problem};
 use serde_json::Value;
 
 use crate::object::Object;
@@ -14,16 +15,20 @@ const QUOTED_MAX: usize = 3;
 /// How long a message stays if only its figures change. Each change is an event, and starts another round.
 const FIGURES_STAY_MS: i64 = 300_000;
 
+/// The problems in a response of an admin port. Hidden names are a matter of the operator's login, and not of the cluster.
+pub(crate) fn problems_in(report: &Value) -> impl Iterator<Item = Finding> + use<> {
+    let list: HealthList = serde_json::from_value(report.clone()).unwrap_or_default();
+    list.problems
+        .into_iter()
+        .filter(|finding| !finding.is(Problem::NamesHidden))
+}
+
 /// Why a broker still serves an old certificate, if it has refused the one that the operator gave it.
 pub(crate) fn refused_certificate(context: &Context) -> Option<String> {
     let report = context.cluster_health.as_ref()?.as_ref().ok()?;
-    let problems = report["problems"].as_array()?.iter();
-    let refusals = problems.filter(|problem| problem["name"] == "KlammCertificateRefused");
+    let refusals = problems_in(report).filter(|finding| finding.is(Problem::CertificateRefused));
     // Each broker lists its own problems first.
-    refusals
-        .filter_map(|problem| problem["problem"].as_str())
-        .min()
-        .map(str::to_owned)
+    refusals.map(|finding| finding.description).min()
 }
 
 /// One warning for each name of a problem. A cluster that is `ready` also says if its list cannot be read.
@@ -38,21 +43,22 @@ pub(crate) fn warnings(context: &Context, kafka: &Object, ready: &Readiness, now
         }
         _ => return Vec::new(),
     };
-    let list = |name: &str| report[name].as_array().into_iter().flatten();
-    let mut sentences: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for problem in list("problems") {
-        let name = problem["name"]
-            .as_str()
-            .filter(|name| *name != "KlammNamesHidden");
-        if let (Some(name), Some(sentence)) = (name, problem["problem"].as_str()) {
-            sentences.entry(name).or_default().push(sentence.to_owned());
-        }
+    let mut sentences: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for finding in problems_in(report) {
+        sentences
+            .entry(finding.name)
+            .or_default()
+            .push(finding.description);
     }
     // While a broker is down, the condition `Ready` names it.
-    for node in list("nodes").filter(|_| *ready == Readiness::Yes) {
+    let nodes = report["nodes"].as_array().into_iter().flatten();
+    for node in nodes.filter(|_| *ready == Readiness::Yes) {
         if let Some(error) = node["error"].as_str() {
             let sentence = format!("The problems of broker {} are missing: {error}.", node["id"]);
-            sentences.entry("ProblemsUnknown").or_default().push(sentence);
+            sentences
+                .entry("ProblemsUnknown".to_owned())
+                .or_default()
+                .push(sentence);
         }
     }
     let warnings = sentences.into_iter().map(|(name, mut sentences)| {
@@ -64,8 +70,8 @@ pub(crate) fn warnings(context: &Context, kafka: &Object, ready: &Readiness, now
         }
         let message = sentences.join(" ");
         Warning {
-            reason: name.to_owned(),
-            message: recent_message(kafka, name, &message, now_ms).unwrap_or(message),
+            message: recent_message(kafka, &name, &message, now_ms).unwrap_or(message),
+            reason: name,
         }
     });
     warnings.collect()

@@ -22,8 +22,12 @@ pub struct KeyStatus {
     pub listener: String,
     /// When the certificate in use expires.
     pub ends_ms: Option<i64>,
+    /// For how long that certificate was issued.
+    pub lifetime_ms: i64,
     /// When the first of the authorities that the port depends on expires.
     pub authority_ends_ms: Option<i64>,
+    /// For how long that authority's certificate was issued.
+    pub authority_lifetime_ms: i64,
     /// Why the port does not use what its settings and files have now.
     pub refusals: Vec<String>,
 }
@@ -84,10 +88,14 @@ impl KeyStores {
 
     /// The status of the port with this name.
     pub fn status(&self, listener: &str) -> KeyStatus {
+        let own = self.chain().first().and_then(parse).as_ref().map(Expiry::of);
+        let authority = authority_expiry(self.chain(), &self.trusted);
         KeyStatus {
             listener: listener.to_owned(),
-            ends_ms: self.chain().first().and_then(parse).as_ref().map(ends_ms),
-            authority_ends_ms: authority_ends_ms(self.chain(), &self.trusted),
+            ends_ms: own.map(|own| own.ends_ms),
+            lifetime_ms: own.map_or(0, |own| own.lifetime_ms),
+            authority_ends_ms: authority.map(|authority| authority.ends_ms),
+            authority_lifetime_ms: authority.map_or(0, |authority| authority.lifetime_ms),
             refusals: self.refusals.clone(),
         }
     }
@@ -174,6 +182,24 @@ fn ends_ms(certificate: &X509Certificate<'_>) -> i64 {
     certificate.validity().not_after.timestamp().saturating_mul(1000)
 }
 
+/// The end of a certificate's validity. Earlier ends sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Expiry {
+    ends_ms: i64,
+    lifetime_ms: i64,
+}
+
+impl Expiry {
+    fn of(certificate: &X509Certificate<'_>) -> Expiry {
+        let begins_ms = certificate.validity().not_before.timestamp().saturating_mul(1000);
+        let ends_ms = ends_ms(certificate);
+        Expiry {
+            ends_ms,
+            lifetime_ms: ends_ms.saturating_sub(begins_ms),
+        }
+    }
+}
+
 fn check_dates(key: &KeyAndChain, now_ms: i64) -> Result<(), String> {
     let certificate = key.chain.first().and_then(parse);
     let certificate = certificate.ok_or("the new certificate is damaged")?;
@@ -192,7 +218,10 @@ fn check_dates(key: &KeyAndChain, now_ms: i64) -> Result<(), String> {
 
 /// The first expiry among the intermediates of the port's chain, the trusted authority that has issued that chain, and the
 /// trust store as a whole. An old authority that is left in the trust store beside its successor does not count.
-fn authority_ends_ms(chain: &[CertificateDer<'static>], trusted: &[CertificateDer<'static>]) -> Option<i64> {
+fn authority_expiry(
+    chain: &[CertificateDer<'static>],
+    trusted: &[CertificateDer<'static>],
+) -> Option<Expiry> {
     let is_self_issued = |one: &X509Certificate<'_>| one.subject().as_raw() == one.issuer().as_raw();
     let others = trusted.iter().filter(|one| Some(*one) != chain.first());
     let chain = Vec::from_iter(chain.iter().filter_map(parse));
@@ -200,6 +229,6 @@ fn authority_ends_ms(chain: &[CertificateDer<'static>], trusted: &[CertificateDe
     let intermediates = chain.iter().skip(1).filter(|one| !is_self_issued(one));
     let root = chain.last().map(|last| last.issuer().as_raw());
     let issuers = trusted.iter().filter(|one| Some(one.subject().as_raw()) == root);
-    let ends = intermediates.map(ends_ms).chain(issuers.map(ends_ms).max());
-    ends.chain(trusted.iter().map(ends_ms).max()).min()
+    let ends = intermediates.map(Expiry::of).chain(issuers.map(Expiry::of).max());
+    ends.chain(trusted.iter().map(Expiry::of).max()).min()
 }

@@ -217,6 +217,7 @@ const CRATE_RULES: &[CrateRule] = &[
             "klamm-http",
             "klamm-security",
             "klamm-balance",
+            "klamm-monitoring",
             "klamm-support",
         ],
         tokio: Tokio::Under("shell"),

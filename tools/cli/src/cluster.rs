@@ -1,10 +1,12 @@
 //! `klamm cluster`.
 
 mod overview;
+mod silence;
 
 use klamm_client::Admin;
 use klamm_client::admin::{ClusterState, Departure, VoterState};
 
+use self::silence::SilenceTarget;
 use super::moves::{self, MoveRequest};
 use super::{ClusterArgs, ExecuteArgs, Failure, FormatArgs, elect};
 
@@ -75,13 +77,23 @@ enum Change {
         #[arg(long)]
         force: bool,
     },
+    /// Accept a problem for a time: it stays visible, but fails no check and raises no alert.
+    Silence {
+        #[command(flatten)]
+        target: SilenceTarget,
+        /// For how long, such as 30m, 2h or 7d.
+        #[arg(long = "for", value_name = "TIME", value_parser = silence::length_ms)]
+        length_ms: i64,
+    },
+    /// End a silence.
+    Unsilence(SilenceTarget),
 }
 
-/// Runs `klamm cluster`. Without a change, it shows the brokers, the voters, the log directories, and clients with old
+/// Runs `klamm cluster`. Without a change, it shows the problems, the brokers, the voters, the log directories, and clients with old
 /// protocol versions.
 ///
 /// # Errors
-/// If a change fails, or if a part of the cluster does not respond.
+/// If a change fails, if a part of the cluster does not respond, or if a node, a disk or a replica has a problem.
 pub(crate) async fn run(arguments: Cluster) -> Result<(), Failure> {
     let admin = arguments.connection.admin().await?;
     let format = arguments.output.format;
@@ -118,6 +130,8 @@ pub(crate) async fn run(arguments: Cluster) -> Result<(), Failure> {
             remove_voter(&admin, node, force).await?;
             println!("node {node} is no longer a voter");
         }
+        Some(Change::Silence { target, length_ms }) => silence::add(&admin, &target, length_ms).await?,
+        Some(Change::Unsilence(target)) => silence::remove(&admin, &target).await?,
         None => overview::show(&admin, format).await?,
     }
     Ok(())

@@ -26,7 +26,7 @@ pub enum Command {
     Transaction(transaction::Transaction),
     /// Describe and alter dynamic configurations of topics, brokers and groups.
     Config(config::Config),
-    /// Show brokers, voters and disks; add, drain, balance and remove brokers.
+    /// Show problems, brokers, voters and disks; add, drain, balance and remove brokers.
     Cluster(cluster::Cluster),
     /// Monitor brokers, groups, topics and clients live, with problems first.
     Top(top::Top),

@@ -5,16 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use klamm_client::Admin;
-use klamm_client::admin::{GroupDescription, QueueStatus};
+use klamm_client::admin::{GroupDescription, GroupListing, QueueStatus};
 use klamm_client::record_times::LogPosition;
 use klamm_monitoring::lag::{
-    GroupProgress, LeaderTimeouts, PartitionProgress, ages_at_positions_s, group_progress, progress_of_groups,
+    GroupProgress, LagCause, LeaderTimeouts, PartitionProgress, ages_at_positions_s, group_progress,
+    lag_causes, progress_of_groups, unnamed_lag_causes,
 };
+use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::group::{SHARE, listed_groups};
 use super::group_queue::COUNTS_WITHIN;
+use super::report::in_words;
 use super::unseen::{RESPONSE_TIMEOUT, Unseen};
 use super::{Failure, Format, Table};
 
@@ -22,6 +27,12 @@ use super::{Failure, Format, Table};
 const AGES_WITHIN: Duration = Duration::from_secs(10);
 
 const TIMEOUTS: LeaderTimeouts = LeaderTimeouts::new(RESPONSE_TIMEOUT, COUNTS_WITHIN);
+
+/// For how many groups the causes are requested at once.
+const GROUPS_AT_ONCE: usize = 32;
+
+/// For how many partitions the cause is explained below the table.
+const EXPLAINED_MAX: usize = 5;
 
 const UNDATED_REASONS: &str =
     "their oldest record has no timestamp, you may not read it, or it did not come in time";
@@ -36,6 +47,7 @@ pub(crate) async fn show_group(
 ) -> Result<(), Failure> {
     let progress = group_progress(admin, group, TIMEOUTS).await?;
     let ages_s = read_ages_s(admin, vec![&progress]).await;
+    let causes = lag_causes(admin.cluster(), &group.group, &progress, RESPONSE_TIMEOUT).await;
     let readers = readers(group);
     let mut table = Table::new(&[
         "topic",
@@ -45,6 +57,7 @@ pub(crate) async fn show_group(
         "lag",
         "lag_seconds",
         "client",
+        "cause",
     ]);
     for (topic_partition @ (topic, partition), at) in &progress.partitions {
         table.row([
@@ -55,9 +68,11 @@ pub(crate) async fn show_group(
             json!(at.lag()),
             json!(lag_seconds(topic_partition, at, &ages_s)),
             json!(readers.get(topic_partition).map(|clients| clients.join(","))),
+            json!(causes.get(topic_partition).map(LagCause::name)),
         ]);
     }
     table.show(format)?;
+    explain(&group.group, &causes);
     let partitions = progress.partitions.iter();
     let undated =
         partitions.filter(|(key, at)| at.lag().is_some() && lag_seconds(key, at, &ages_s).is_none());
@@ -107,8 +122,12 @@ pub(crate) async fn show_all(admin: &Admin, format: Format) -> Result<(), Failur
     let complete = rows.iter().filter_map(|(_, progress)| *progress);
     let complete: Vec<&GroupProgress> = complete.filter(|progress| progress.is_complete()).collect();
     let ages_s = read_ages_s(admin, complete).await;
+    let causes = main_causes(admin, &rows).await;
     let mut undated = 0;
-    let mut table = Table::with_sum(&["group", "state", "topics", "lag", "lag_seconds"], "lag");
+    let mut table = Table::with_sum(
+        &["group", "state", "topics", "lag", "lag_seconds", "cause"],
+        "lag",
+    );
     for (group, progress) in rows {
         let partitions = progress.iter().flat_map(|progress| progress.partitions.keys());
         let topics: BTreeSet<&str> = partitions.map(|(topic, _)| &**topic).collect();
@@ -123,6 +142,7 @@ pub(crate) async fn show_all(admin: &Admin, format: Format) -> Result<(), Failur
             json!(topics),
             json!(progress.map(total)),
             json!(oldest_s),
+            json!(causes.get(&group.group).map(LagCause::name)),
         ];
         table.row_with_sum(row, progress.is_some_and(GroupProgress::is_complete));
     }
@@ -132,6 +152,50 @@ pub(crate) async fn show_all(admin: &Admin, format: Format) -> Result<(), Failur
     }
     unseen.add_partitions(admin, missing).await;
     unseen.check()
+}
+
+/// Says on standard error what each cause means, and what to do.
+fn explain(group: &str, causes: &BTreeMap<TopicPartition, LagCause>) {
+    let mut sorted = Vec::from_iter(causes);
+    sorted.sort_by_key(|(_, cause)| *cause);
+    let mut lines = Vec::from_iter(sorted.into_iter().map(|(partition, cause)| {
+        format!(
+            "{}: {} {}",
+            cause.name(),
+            cause.description(partition),
+            cause.advice(group, partition)
+        )
+    }));
+    lines.dedup();
+    for line in lines.into_iter().take(EXPLAINED_MAX) {
+        eprintln!("klamm: note: {}", in_words(&line.into()));
+    }
+}
+
+/// The cause that explains most of each group's lag, as far as the coordinators tell in time.
+async fn main_causes(
+    admin: &Admin,
+    groups: &[(&GroupListing, Option<&GroupProgress>)],
+) -> BTreeMap<Str, LagCause> {
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let mut found = BTreeMap::new();
+    for round in groups.chunks(GROUPS_AT_ONCE) {
+        let time_limit = deadline.saturating_duration_since(Instant::now());
+        let mut requests = JoinSet::new();
+        for (group, progress) in round {
+            let Some(progress) = progress.filter(|_| !time_limit.is_zero()).cloned() else {
+                continue;
+            };
+            let cluster = admin.cluster().clone();
+            let id = group.group.clone();
+            requests.spawn(async move {
+                let causes = unnamed_lag_causes(&cluster, &id, &progress, time_limit).await;
+                Some((id, causes.into_values().min()?))
+            });
+        }
+        found.extend(requests.join_all().await.into_iter().flatten());
+    }
+    found
 }
 
 fn lag_of(group: &str) -> String {

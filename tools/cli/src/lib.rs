@@ -21,6 +21,7 @@ mod failure;
 mod group;
 mod group_lag;
 mod group_queue;
+mod health;
 mod input;
 mod json_record;
 mod kcat_record;

@@ -4,11 +4,14 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use klamm_client::{Cluster, Error};
+use klamm_monitoring::health::ProblemArea;
 use klamm_protocol::Str;
 use klamm_protocol::messages::backup::{self, BackupRequest, BackupResponse};
 use serde_json::json;
 
 use super::{ClusterArgs, Failure, FormatArgs, Report};
+use crate::health::BrokerFindings;
+use crate::unseen::Unseen;
 
 /// The pause between two polls while the command waits for a backup.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -53,9 +56,11 @@ enum Action {
 /// Runs `klamm storage`.
 ///
 /// # Errors
-/// If the cluster refuses the request, makes no backup in time, or has a backup that is not whole.
+/// If the cluster refuses the request, makes no backup in time, or has a backup that is not whole. Without an action, also
+/// if the backups or the tier have a problem.
 pub(crate) async fn run(arguments: Storage) -> Result<(), Failure> {
     let cluster = arguments.connection.cluster().await?;
+    let shows_problems = arguments.action.is_none();
     let state = match arguments.action {
         None => cluster.retrying(|| ask(&cluster, backup::DESCRIBE)).await?,
         Some(Action::Sync { timeout }) => sync(&cluster, Duration::from_secs(timeout)).await?,
@@ -84,7 +89,17 @@ pub(crate) async fn run(arguments: Storage) -> Result<(), Failure> {
     let defects = (!state.defects.is_empty()).then(|| listed(&state.defects, "; "));
     report.fact("backup_lacks", json!(defects));
     report.fact("tiered_bytes", state.tier_bytes);
-    Ok(report.show(arguments.output.format)?)
+    if !shows_problems {
+        return Ok(report.show(arguments.output.format)?);
+    }
+    let mut findings = BrokerFindings::read(&cluster).await;
+    let all = std::mem::take(&mut findings.list).into_all();
+    findings.list = all
+        .filter(|finding| finding.is_in(ProblemArea::Storage))
+        .collect();
+    findings.show(&mut report);
+    report.show(arguments.output.format)?;
+    findings.check(ProblemArea::Storage, Unseen::default())
 }
 
 fn listed(texts: &[Str], separator: &str) -> String {

@@ -261,9 +261,6 @@ fn parse_line(line: &str) -> Option<((String, Labels), f64)> {
 fn build_report(before: &Scrape, now: &Scrape, rows: usize) -> Report {
     let seconds = now.at.duration_since(before.at).as_secs_f64();
     let mut report = Report::default();
-    if let Some(problem) = now.brokers.values().find_map(missing_brokers) {
-        report.fact("problem", problem);
-    }
     if now
         .brokers
         .values()
@@ -309,6 +306,7 @@ fn build_report(before: &Scrape, now: &Scrape, rows: usize) -> Report {
                 "klamm_group_lag_seconds" => lag(&mut lags, &|lag| {
                     lag.seconds = Some(lag.seconds.unwrap_or(0.0).max(*value));
                 }),
+                "klamm_group_lag_cause" => lag(&mut lags, &|lag| lag.cause = Some(label("cause"))),
                 "klamm_client_connections" => client(&mut clients, &|client| client.connections += value),
                 "klamm_client_requests_total" => client(&mut clients, &|client| client.requests += passed()),
                 "klamm_client_received_bytes_total" => {
@@ -350,7 +348,14 @@ fn build_report(before: &Scrape, now: &Scrape, rows: usize) -> Report {
     let mut behind: Vec<_> = lags.into_iter().collect();
     behind.sort_by_key(|(_, lag)| Reverse((lag.seconds.unwrap_or(0.0).to_bits(), lag.records.to_bits())));
     let mut groups = Table::with_sum(
-        &["group", "topic", "seconds_behind", "records_behind", "members"],
+        &[
+            "group",
+            "topic",
+            "seconds_behind",
+            "records_behind",
+            "members",
+            "cause",
+        ],
         "records_behind",
     );
     for ((group, topic), lag) in behind.into_iter().take(rows) {
@@ -364,6 +369,7 @@ fn build_report(before: &Scrape, now: &Scrape, rows: usize) -> Report {
             lag.seconds.map_or(Value::Null, rounded),
             rounded(lag.records),
             members.map_or(Value::Null, rounded),
+            json!(lag.cause),
         ];
         groups.row_with_sum(row, !lag.lacks_partitions);
     }
@@ -442,7 +448,7 @@ fn describe_lag_gaps(now: &Scrape, lags: &BTreeMap<(String, String), TopicLag>) 
     (!gaps.is_empty()).then(|| format!("{}: `klamm group lag` reads for longer", gaps.join("; ")))
 }
 
-/// The table of brokers. Those that do not respond come first, then those with unhealthy partitions.
+/// The table of brokers. Those that do not respond come first, then those with the worst problems.
 fn brokers(before: &Scrape, now: &Scrape, seconds: f64) -> Table {
     let mut table = Table::new(&[
         "broker",
@@ -462,14 +468,14 @@ fn brokers(before: &Scrape, now: &Scrape, seconds: f64) -> Table {
         table.row(row);
     }
     let mut responding: Vec<_> = now.brokers.iter().collect();
-    responding.sort_by_key(|(_, series)| worst_problem(series));
+    responding.sort_by_key(|(name, _)| now.problems.state_of(name));
     for (name, series) in responding {
         // A broker that has just appeared has no rate yet.
         let earlier = before.brokers.get(name).unwrap_or(series);
         let rate = |metric: &str| (sum(series, metric) - sum(earlier, metric)).max(0.0) / seconds;
         table.row([
             json!(name),
-            json!(state(series, now.problems.concern(name))),
+            json!(now.problems.state_of(name).1),
             rounded(rate("klamm_produced_records_total")),
             rounded(rate("klamm_produced_bytes_total") / 1e6),
             rounded(rate("klamm_fetched_bytes_total") / 1e6),
@@ -481,43 +487,6 @@ fn brokers(before: &Scrape, now: &Scrape, seconds: f64) -> Table {
         ]);
     }
     table
-}
-
-/// Metrics that are 0 on a healthy broker, the worst first, with the state that they mean.
-const PROBLEM_METRICS: [(&str, &str); 5] = [
-    ("klamm_log_dir_failed", "disk failed"),
-    ("klamm_log_dir_full", "disk full"),
-    ("klamm_partitions_out_of_service", "out of service"),
-    ("klamm_partitions_under_min_isr", "under min ISR"),
-    ("klamm_partitions_under_replicated", "under-replicated"),
-];
-
-/// The index of a broker's worst problem in [`PROBLEM_METRICS`]; beyond the last one if it has none.
-fn worst_problem(series: &Series) -> usize {
-    let worst = PROBLEM_METRICS
-        .iter()
-        .position(|(metric, _)| sum(series, metric) > 0.0);
-    worst.unwrap_or(PROBLEM_METRICS.len())
-}
-
-/// A broker's own state or, if that is healthy, the state of its cluster. `has_problem` is `None` without its list of problems.
-fn state(series: &Series, has_problem: Option<bool>) -> &'static str {
-    match PROBLEM_METRICS.get(worst_problem(series)) {
-        Some(&(_, state)) => state,
-        None if missing_brokers(series).is_some() => "brokers missing",
-        None => match has_problem {
-            Some(true) => "problem",
-            Some(false) => "ok",
-            None => "not seen",
-        },
-    }
-}
-
-/// The problem, if a broker knows of registered brokers that are not active.
-fn missing_brokers(series: &Series) -> Option<String> {
-    let (active, all) = (sum(series, "klamm_brokers_active"), sum(series, "klamm_brokers"));
-    (active < all)
-        .then(|| format!("{active} of {all} brokers take part: `klamm cluster` lists the active ones"))
 }
 
 /// One of the tables that show only their first rows.
@@ -568,6 +537,7 @@ struct TopicLag {
     records: f64,
     /// `None` while the broker does not know the age of the records.
     seconds: Option<f64>,
+    cause: Option<String>,
     lacks_partitions: bool,
     /// Whether `seconds` leaves out partitions whose records are counted.
     lacks_ages: bool,
@@ -594,12 +564,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_broker_is_not_ok() {
-        let series = parse("klamm_brokers 3\nklamm_brokers_active 3\n");
-        let states = [Some(false), Some(true), None].map(|has_problem| state(&series, has_problem));
-        assert_eq!(states, ["ok", "problem", "not seen"]);
-        let series = parse("klamm_brokers 3\nklamm_brokers_active 2\n");
-        assert_eq!(state(&series, Some(true)), "brokers missing");
+    fn a_broker_has_the_state_of_its_own_problems_and_not_of_those_that_it_only_reports() {
+        for (name, nodes, expected) in [
+            ("KlammBrokerGone", json!([1]), "brokers missing"),
+            ("KlammClockAhead", json!([1]), "problem"),
+            ("KlammLogDirFull", json!([2]), "ok"),
+            ("KlammConsumersBehind", json!([1]), "ok"),
+            ("KlammRecordsMissed", json!([]), "ok"),
+        ] {
+            let mut problems = ClusterProblems::default();
+            problems.add_list(
+                "http://a:1",
+                Some(json!({"node": 1, "problems": [{"name": name, "nodes": nodes}]})),
+            );
+            assert_eq!(problems.state_of("a:1").1, expected, "{name}");
+        }
     }
 
     #[test]
@@ -615,23 +594,23 @@ mod tests {
             let mut unseen = Unseen::default();
             now.add_unseen(&mut unseen);
             (
-                now.problems.concern("a:1"),
+                now.problems.state_of("a:1").1,
                 unseen.check().unwrap_err().in_words(),
             )
         };
         let nodes = json!([{"id": 1}, {"id": 2, "error": "refused"}, {"id": 3, "error": "refused"}]);
         assert_eq!(
             unseen_with(Some(json!({"node": 1, "nodes": nodes, "problems": []}))),
-            (Some(false), "not seen: broker 2, broker 3: refused".to_owned())
+            ("ok", "not seen: broker 2, broker 3: refused".to_owned())
         );
         assert!(
             unseen_with(Some(json!({"problems": []})))
                 .1
                 .contains("2 of 3 brokers")
         );
-        let (has_problem, message) = unseen_with(None);
+        let (state, message) = unseen_with(None);
         assert!(
-            has_problem.is_none() && message.contains("no list of problems"),
+            state == "not seen" && message.contains("no list of problems"),
             "{message}"
         );
     }

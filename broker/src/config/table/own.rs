@@ -99,6 +99,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Ids of brokers that get no new replicas, and that balancing empties. `klamm cluster drain` adds to it. Only the \
          value that is set for all brokers while they run counts.",
     ),
+    list("klamm.health.silences", "").managed().cluster_wide().doc(
+        "Set by klamm cluster silence: the problems that are accepted for a time. Only the value that is set for all brokers \
+         while they run counts.",
+    ),
     long("klamm.move.rate", "52428800").at_least(1_024).cluster_wide().doc(
         "Bytes a second at which a broker copies the backlog of replicas that move to it, unless their topic names them as \
          throttled. Records that are written during the move have no limit.",

@@ -6,8 +6,8 @@ use klamm_protocol::ids::TopicId;
 use klamm_storage::{LogKey, WriteTime};
 
 use super::{
-    DirState, GroupLag, GroupMetrics, GroupOffset, HeldBackPartition, LagOffset, LogDirMetrics,
-    MetricsSnapshot, SnapshotCursor, TimestampLookup,
+    DirState, GroupLag, GroupMembership, GroupMetrics, GroupOffset, HeldBackPartition, LagOffset,
+    LogDirMetrics, MetricsSnapshot, RemoteOffset, SnapshotCursor, TimestampLookup,
 };
 use crate::control_plane::ControlPlane;
 use crate::coordinator::group::GroupProgress;
@@ -23,7 +23,17 @@ impl ControlPlane {
         snapshot.next = match std::mem::take(&mut snapshot.next) {
             SnapshotCursor::BrokerState => {
                 self.collect_broker_state(snapshot);
-                SnapshotCursor::Topics(None)
+                SnapshotCursor::Followers(None)
+            }
+            SnapshotCursor::Followers(after) => {
+                let delays_ms = &mut snapshot.follower_delays_ms;
+                match self
+                    .replicas
+                    .add_follower_delays(&self.cx, after, STEP, delays_ms)
+                {
+                    Some(last) => SnapshotCursor::Followers(Some(last)),
+                    None => SnapshotCursor::Topics(None),
+                }
             }
             SnapshotCursor::Topics(after) => match self.collect_topics(snapshot, after) {
                 Some(last) => SnapshotCursor::Topics(Some(last)),
@@ -184,6 +194,11 @@ impl ControlPlane {
                 });
             }
         }
+        let membership = GroupMembership {
+            generation: group.generation,
+            left_topics: group.left_topics,
+        };
+        snapshot.memberships.insert(group.id.clone(), membership);
         snapshot.groups.push(GroupMetrics {
             id: group.id,
             state: group.state,
@@ -224,6 +239,7 @@ impl ControlPlane {
                     let behind = u64::try_from(points.high_watermark.saturating_sub(offset)).unwrap_or(0);
                     snapshot.add_lag(at, behind, committed.is_some());
                     if behind > 0 {
+                        snapshot.own_backlogs.push(own_offset(snapshot, offset, behind));
                         snapshot.undated.push(own_offset(snapshot, offset, behind));
                     }
                     continue;
@@ -242,6 +258,10 @@ impl ControlPlane {
                 continue;
             }
             snapshot.add_lag(at, behind, committed.is_some());
+            snapshot.own_backlogs.push(RemoteOffset {
+                held_at: Some(partition.last_stable_offset()).filter(|stable| *stable < high_watermark),
+                ..own_offset(snapshot, offset, behind)
+            });
             // The first record on the disk then gives only a lower bound of the age.
             if partition.is_remote_only(offset) {
                 snapshot.undated.push(own_offset(snapshot, offset, behind));
@@ -260,8 +280,10 @@ impl ControlPlane {
                     let start = own_offset(snapshot, offset, behind);
                     snapshot.waiting.push(LagOffset { key, start });
                 }
-                Ok(WriteTime::Known(None)) => {}
-                Err(_) => snapshot.undated.push(own_offset(snapshot, offset, behind)),
+                // Only a read tells markers from a record without a timestamp.
+                Ok(WriteTime::Known(None)) | Err(_) => {
+                    snapshot.undated.push(own_offset(snapshot, offset, behind))
+                }
             }
         }
     }

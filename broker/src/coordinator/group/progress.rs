@@ -21,6 +21,10 @@ pub(crate) struct GroupProgress {
     /// `classic`, `consumer`, `share` or `streams`.
     pub kind: &'static str,
     pub members: usize,
+    /// A number that rises with each rebalance.
+    pub generation: i32,
+    /// The topics with commits to which its present members do not subscribe.
+    pub left_topics: Vec<Str>,
     /// Sorted by topic.
     pub offsets: Vec<PartitionOffset>,
     /// How much work it took to find them.
@@ -109,9 +113,30 @@ impl Group {
             state: self.state_name(),
             kind: self.kind_name(),
             members: self.member_count(),
+            generation: self.generation(),
+            left_topics: self.left_topics(),
             offsets,
             weight,
         }
+    }
+
+    fn generation(&self) -> i32 {
+        match &self.members {
+            GroupMembers::Classic(group) => group.generation,
+            GroupMembers::Consumer(group) => group.epochs.group,
+            GroupMembers::Streams(group) => group.epochs.group,
+            GroupMembers::Share(_) => 0,
+        }
+    }
+
+    /// Only a stable group of consumers is sure of its subscriptions.
+    fn left_topics(&self) -> Vec<Str> {
+        let has_consumers = self.classic().is_none_or(|group| group.has_consumers());
+        if !has_consumers || self.member_count() == 0 || self.state_name() != "Stable" {
+            return Vec::new();
+        }
+        let left = self.offsets.keys().filter(|topic| !self.is_subscribed_to(topic));
+        left.cloned().collect()
     }
 
     /// The partitions of its members, by topic. A group that is empty or rebalancing has no valid assignment, and its

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use klamm_consensus::image::MetadataImage;
 use klamm_http::{CachedValue, Listener};
+use klamm_monitoring::health::{Findings, HealthList, Silence};
 use klamm_support::web::{StatusCode, WebError};
 use klamm_support::{outbound, web};
 use serde::{Deserialize, Serialize};
@@ -47,8 +48,9 @@ pub(crate) struct HealthReport {
     /// The node that has made the report.
     node: i32,
     nodes: Vec<NodeStatus>,
-    problems: Vec<ReportedProblem>,
-    /// The problems have no losses yet, as those are sums over the accounts of all nodes.
+    #[serde(flatten)]
+    findings: HealthList,
+    /// The findings have no losses yet, as those are sums over the accounts of all nodes.
     #[serde(default)]
     accounts: Vec<TaskAccount>,
 }
@@ -62,16 +64,6 @@ struct NodeStatus {
     error: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReportedProblem {
-    name: String,
-    problem: String,
-    advice: String,
-    /// The nodes that report it.
-    #[serde(default)]
-    nodes: Vec<i32>,
-}
-
 /// The reports of other nodes, by URL.
 type PeerReports = BTreeMap<String, Result<HealthReport, String>>;
 
@@ -79,10 +71,9 @@ impl HealthReport {
     pub(crate) fn of_node(
         cluster_id: String,
         node: i32,
-        mut problems: Vec<ReportedProblem>,
+        findings: HealthList,
         accounts: Vec<TaskAccount>,
     ) -> HealthReport {
-        problems.iter_mut().for_each(|problem| problem.nodes = vec![node]);
         let nodes = vec![NodeStatus {
             id: node,
             url: None,
@@ -92,7 +83,7 @@ impl HealthReport {
             cluster_id,
             node,
             nodes,
-            problems,
+            findings,
             accounts,
         }
     }
@@ -106,15 +97,16 @@ impl HealthReport {
         PartAccounts::sum(&self.accounts, now_ms)
     }
 
-    /// The response for users, with a problem for each loss. Such a problem is one of a part, and of no node.
-    pub(crate) fn json(&self, now_ms: i64) -> Value {
-        let mut problems = Vec::from_iter(self.problems.iter().map(|problem| json!(problem)));
-        let own = problems.len();
-        self.accounts(now_ms).add_problems(&mut problems, now_ms);
-        for problem in &mut problems[own..] {
-            problem["nodes"] = json!([]);
-        }
-        json!({ "cluster_id": self.cluster_id, "node": self.node, "nodes": self.nodes, "problems": problems })
+    /// The findings of all nodes, and one for each loss.
+    pub(crate) fn list(&self, silences: &[Silence], now_ms: i64) -> HealthList {
+        let mut found = Findings(self.findings.all().cloned().collect());
+        self.accounts(now_ms).add_losses(&mut found, now_ms);
+        HealthList::new(found.0, silences)
+    }
+
+    /// The keys of the response for users, beside that list.
+    pub(crate) fn heading(&self) -> Value {
+        json!({ "cluster_id": self.cluster_id, "node": self.node, "nodes": self.nodes })
     }
 
     /// Adds the reports of the cluster's other nodes, and names the `expected` nodes without one. Each has its expected URL.
@@ -156,19 +148,7 @@ impl HealthReport {
             error: None,
         });
         self.accounts.extend(report.accounts);
-        for problem in report.problems {
-            match self
-                .problems
-                .iter_mut()
-                .find(|known| known.problem == problem.problem)
-            {
-                Some(known) => {
-                    known.nodes.push(id);
-                    known.nodes.sort_unstable();
-                }
-                None => self.problems.push(problem),
-            }
-        }
+        self.findings.merge(report.findings);
     }
 }
 
@@ -266,11 +246,11 @@ mod tests {
 
     fn report(cluster: &str, node: i32, problems: &[&str]) -> HealthReport {
         let problem =
-            |text| serde_json::from_value(json!({ "name": "N", "problem": text, "advice": "" })).unwrap();
+            |text| serde_json::from_value(json!({ "name": "N", "problem": text, "nodes": [node] })).unwrap();
         HealthReport::of_node(
             cluster.to_owned(),
             node,
-            problems.iter().map(problem).collect(),
+            HealthList::new(problems.iter().map(problem), &[]),
             Vec::new(),
         )
     }
@@ -289,7 +269,7 @@ mod tests {
             reports.map(|(url, report)| (url.to_owned(), report)).into(),
             brokers.into(),
         );
-        let problems = Vec::from_iter(own.problems.iter().map(|one| (&*one.problem, &*one.nodes)));
+        let problems = Vec::from_iter(own.findings.all().map(|one| (&*one.description, &*one.nodes)));
         assert_eq!(problems, [("shared", &[1, 2][..]), ("of one", &[1])]);
         let errors = Vec::from_iter(own.nodes.iter().map(|node| node.error.as_deref()));
         assert_eq!(

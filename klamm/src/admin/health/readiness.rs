@@ -15,9 +15,13 @@ use klamm_broker::cluster_state;
 use klamm_broker::control_plane::metrics::{DirState, MetricsSnapshot};
 use klamm_broker::server::Observer;
 use klamm_client::admin::Departure;
+use klamm_monitoring::health::Problem;
+use klamm_support::clock::unix_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::replicas::topics_without_spare;
+use super::silences;
 use super::voters::VoterWatch;
 
 /// Whether the broker has got through its start.
@@ -83,10 +87,21 @@ async fn stop_refusal(observer: &Observer, voters: &VoterWatch) -> Option<String
     let voters = voters.call().await;
     let (config, image) = (observer.standing().0, observer.image());
     let state = cluster_state(&config, &image, voters, asked.elapsed());
-    state
-        .check(Departure::Stop)
-        .err()
-        .map(|refusal| refusal.to_string())
+    if let Err(refusal) = state.check(Departure::Stop) {
+        return Some(refusal.to_string());
+    }
+    let name = Problem::NoReplicaToSpare.name();
+    let silences = silences(&image, unix_ms());
+    let mut topics = topics_without_spare(&config, &image);
+    topics.retain(|topic| !silences.iter().any(|silence| silence.covers(name, Some(topic))));
+    // This path asks for no login, so it names no topic.
+    (!topics.is_empty()).then(|| {
+        format!(
+            "{} topics need all their replicas for min.insync.replicas, so any stop makes them refuse writes. `klamm cluster` names \
+             them. Lower that setting, or accept it with `klamm cluster silence {name} --for 1h`",
+            topics.len()
+        )
+    })
 }
 
 #[cfg(test)]

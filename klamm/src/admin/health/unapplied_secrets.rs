@@ -4,6 +4,7 @@
 //! chart also mounts that Secret as files, which do change, and this module compares the two. A restart is not always
 //! enough either: `klamm.users` never overwrites a user that the cluster has.
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -70,13 +71,11 @@ impl UnappliedSecret {
 }
 
 /// Reports what the last comparison found.
-pub(crate) fn report_problems(lacks_names: bool, report: &mut dyn FnMut(&'static str, String, &'static str)) {
+pub(crate) fn report_problems(lacks_names: bool, found: &mut Findings) {
     for secret in unapplied().iter() {
-        report(
-            "KlammSecretNotApplied",
-            secret.description(lacks_names),
-            secret.advice(),
-        );
+        found
+            .add(Problem::SecretNotApplied, secret.description(lacks_names))
+            .advise(secret.advice());
     }
 }
 

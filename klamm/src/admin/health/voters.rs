@@ -1,5 +1,6 @@
 //! Asks the active controller for the state of the voters, which no other node knows, and reports those that are missing.
 
+use klamm_monitoring::health::{Findings, Problem};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -74,11 +75,7 @@ impl VoterWatch {
     }
 }
 
-/// Passes each problem's name, description and advice to `report`.
-pub(crate) fn report_problems(
-    snapshot: &MetricsSnapshot,
-    report: &mut dyn FnMut(&'static str, String, &'static str),
-) {
+pub(crate) fn report_problems(snapshot: &MetricsSnapshot, found: &mut Findings) {
     match &snapshot.voters {
         VoterKnowledge::Seen(voters) => {
             for (id, state) in voters {
@@ -87,18 +84,15 @@ pub(crate) fn report_problems(
                     VoterState::Behind => format!("The voter {id} is behind in the metadata log."),
                     _ => format!("The voter {id} does not respond to the active controller."),
                 };
-                report(
-                    "KlammVoterGone",
-                    what,
-                    "The quorum survives fewer failures now. Start that node, or check its disk and network. If it is gone for good, run `klamm cluster remove-voter`.",
-                );
+                found.add_about(Problem::VoterGone, id, what);
             }
         }
-        VoterKnowledge::NotSeen if snapshot.is_registered && snapshot.has_controller => report(
-            "KlammNoController",
-            "The active controller does not respond, so the state of the voters is unknown.".to_owned(),
-            "More than half of the controllers have to run and reach each other. Start those that are down, and check the network between them.",
-        ),
+        VoterKnowledge::NotSeen if snapshot.is_registered && snapshot.has_controller => {
+            found.add(
+                Problem::NoController,
+                "The active controller does not respond, so the state of the voters is unknown.".to_owned(),
+            );
+        }
         _ => {}
     }
 }

@@ -192,6 +192,13 @@ impl LagAges {
         }
     }
 
+    /// Whether a read has shown that only transaction markers wait.
+    pub(crate) fn has_only_markers(&self, key: &GroupPartition) -> bool {
+        self.backlogs
+            .get(key)
+            .is_some_and(|tracked| tracked.time == Some(RecordTime::NoRecord))
+    }
+
     fn next_turn(&mut self) -> u64 {
         self.last_turn += 1;
         self.last_turn

@@ -1,10 +1,11 @@
 //! Computes the lag of groups in partitions that other brokers lead, by querying those brokers through Kafka's
 //! protocol: first for the ends of all partitions, then for as many timestamps as the limits allow. `ages` chooses
-//! those, and `share_groups` adds the share groups.
+//! those, `share_groups` adds the share groups, and `causes` finds why a group is behind.
 //!
 //! The snapshot counts each partition whose end or timestamp stays unknown. The lag is then a lower bound.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use klamm_client::record_times::{LogPosition, ReadLimits, record_times};
 use klamm_client::{Cluster, Options};
 use klamm_consensus::MetadataImage;
 use klamm_consensus::standby::is_standby;
+use klamm_monitoring::health::Problem;
+use klamm_monitoring::lag::{LagCause, name_transactions};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -23,9 +26,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::ages::{Backlog, BacklogAge, GroupPartition, LagAges};
+use super::causes::{BacklogState, CauseWatch, GroupCauses, PartitionCause};
 use super::losses::{GroupLosses, refresh_commits};
+use super::problems::problem_of;
 use super::share_groups::{ShareLags, share_groups};
-use crate::admin::accounts::TaskAccount;
+use crate::admin::accounts::{TaskAccount, abandoned_groups};
 
 /// How long a broker may take to respond, and how long a scrape reads records for their timestamps.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,9 +42,13 @@ const LIST_OFFSETS_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The bytes of records that a scrape reads for their timestamps, from all leaders together.
 const READ_BYTES: usize = 4 << 20;
 
-/// ListOffsets: the end offset, and the first one.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+/// Which offset of a partition ListOffsets returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListedBound {
+    Start,
+    LastStable,
+    End,
+}
 
 /// The other brokers of the cluster. Clones share their cache.
 #[derive(Clone)]
@@ -47,6 +56,7 @@ pub(crate) struct OtherBrokers {
     options: Options,
     state: Arc<Mutex<State>>,
     losses: Arc<std::sync::Mutex<GroupLosses>>,
+    causes: Arc<std::sync::Mutex<Arc<GroupCauses>>>,
 }
 
 #[derive(Default)]
@@ -54,6 +64,7 @@ struct State {
     cluster: Option<Cluster>,
     ages: LagAges,
     shares: ShareLags,
+    commits: CauseWatch,
 }
 
 /// The partitions in which records wait for a group, or may wait.
@@ -66,6 +77,7 @@ impl OtherBrokers {
             options,
             state: Arc::default(),
             losses: Arc::default(),
+            causes: Arc::default(),
         }
     }
 
@@ -93,6 +105,8 @@ impl OtherBrokers {
         offsets.append(&mut snapshot.take_elsewhere());
         let (offsets, mut deleted) = count_records(cluster.as_ref(), offsets).await;
         deleted.append(&mut snapshot.take_deleted());
+        let with_gap = BTreeSet::from_iter(deleted.iter().map(|gap| GroupPartition::of(&gap.committed)));
+        lock(&self.losses).observe_readers(snapshot, abandoned_groups());
         // A standby's groups run in the primary. Their commits here are those of its own time as the primary, or of a drill.
         deleted.retain(|gap| !is_standby(image) && lock(&self.losses).is_new(gap));
         if !deleted.is_empty()
@@ -116,6 +130,24 @@ impl OtherBrokers {
         }
         state.add_ages(snapshot, &backlogs, figures.now_ms);
         lock(&self.losses).observe(snapshot, deleted, figures.now_ms);
+        lock(&self.losses).observe_markers(state.marker_ranges(&backlogs), &with_gap);
+
+        let mut backlogs = backlogs;
+        let own = snapshot.take_own_backlogs().into_iter();
+        backlogs.extend(own.map(|offset| (GroupPartition::of(&offset), offset)));
+        let mut causes = state.find_causes(snapshot, &backlogs, figures.now_ms);
+        let blocked = blocked_partitions(snapshot, &mut causes, figures.now_ms);
+        if !blocked.is_empty()
+            && let Some(cluster) = state.cluster(&self.options).await
+        {
+            name_transactions(&cluster, blocked, REQUEST_TIMEOUT).await;
+        }
+        *lock(&self.causes) = Arc::new(causes);
+    }
+
+    /// The causes that the latest [`OtherBrokers::complete`] has found.
+    pub(crate) fn lag_causes(&self) -> Arc<GroupCauses> {
+        Arc::clone(&lock(&self.causes))
     }
 
     /// The losses that [`OtherBrokers::complete`] has found.
@@ -179,6 +211,57 @@ impl State {
         }
     }
 
+    /// The backlogs that consist of transaction markers.
+    fn marker_ranges(&self, backlogs: &Backlogs) -> BTreeMap<GroupPartition, Range<i64>> {
+        let of_markers = backlogs.iter().filter(|(key, _)| self.ages.has_only_markers(key));
+        let ranges = of_markers.filter_map(|(key, at)| {
+            Some((
+                key.clone(),
+                at.offset..at.offset.saturating_add_unsigned(at.records?),
+            ))
+        });
+        ranges.collect()
+    }
+
+    fn find_causes(&mut self, snapshot: &MetricsSnapshot, backlogs: &Backlogs, now_ms: i64) -> GroupCauses {
+        self.commits.retain(|key| backlogs.contains_key(key));
+        // The start offset of a share group stands while any job is delayed, so it tells nothing.
+        let groups = snapshot.groups.iter().filter(|group| group.kind != "share");
+        let lags = groups.flat_map(|group| {
+            group
+                .lags
+                .iter()
+                .map(move |lag| ((&group.id, &lag.topic), (group, lag)))
+        });
+        let lags = BTreeMap::from_iter(lags);
+        let mut causes = GroupCauses::new();
+        for (key, at) in backlogs {
+            let Some((group, lag)) = lags.get(&(&at.group, &at.topic)) else {
+                continue;
+            };
+            if at.records.is_none() || self.ages.has_only_markers(key) {
+                continue;
+            }
+            let members = snapshot.memberships.get(&at.group);
+            let state = BacklogState {
+                offset: at.offset,
+                held_at: at.held_at,
+                age_ms: lag.oldest_ms.map(|written_ms| now_ms - written_ms),
+                generation: members.map_or(0, |members| members.generation),
+                has_members: group.members > 0,
+                has_left_topic: members.is_some_and(|members| members.left_topics.contains(&at.topic)),
+            };
+            if let Some(cause) = self.commits.observe(key, state, now_ms) {
+                causes.entry(at.group.clone()).or_default().push(PartitionCause {
+                    topic_id: at.topic_id,
+                    partition: topic_partition(at),
+                    cause,
+                });
+            }
+        }
+        causes
+    }
+
     fn add_ages(&self, snapshot: &mut MetricsSnapshot, backlogs: &Backlogs, now_ms: i64) {
         for (key, offset) in backlogs {
             let age = self.ages.age(key, now_ms);
@@ -191,6 +274,30 @@ impl State {
             }
         }
     }
+}
+
+/// The partitions in which an open transaction holds up a group that is too far behind.
+fn blocked_partitions<'a>(
+    snapshot: &MetricsSnapshot,
+    causes: &'a mut GroupCauses,
+    now_ms: i64,
+) -> Vec<(TopicPartition, &'a mut LagCause)> {
+    let groups = snapshot.groups.iter();
+    let behind = groups.filter(|group| {
+        group
+            .lags
+            .iter()
+            .any(|lag| problem_of(snapshot, group, lag, now_ms) == Some(Problem::ConsumersBehind))
+    });
+    let behind = BTreeSet::from_iter(behind.map(|group| &group.id));
+    let all = causes
+        .iter_mut()
+        .filter(|(group, _)| behind.contains(group))
+        .flat_map(|(_, all)| all);
+    let blocked = all.filter(|one| matches!(one.cause, LagCause::OpenTransaction { .. }));
+    blocked
+        .map(|one| (one.partition.clone(), &mut one.cause))
+        .collect()
 }
 
 fn topic_partition(offset: &RemoteOffset) -> TopicPartition {
@@ -232,13 +339,22 @@ async fn count_at_leader(
     mut offsets: Vec<RemoteOffset>,
 ) -> (Vec<RemoteOffset>, Vec<DeletedOffsets>) {
     let uncounted = offsets.iter().filter(|offset| offset.records.is_none());
-    let ends = list_offsets(&cluster, leader, uncounted.map(topic_partition).collect(), LATEST).await;
+    let ends = list_offsets(
+        &cluster,
+        leader,
+        uncounted.map(topic_partition).collect(),
+        ListedBound::End,
+    )
+    .await;
     let needs_start = |offset: &&RemoteOffset| {
         let end = ends.get(&topic_partition(offset));
         end.is_some_and(|end| !offset.is_committed || offset.offset < *end)
     };
-    let behind = offsets.iter().filter(needs_start).map(topic_partition);
-    let starts = list_offsets(&cluster, leader, behind.collect(), EARLIEST).await;
+    let behind = BTreeSet::from_iter(offsets.iter().filter(needs_start).map(topic_partition));
+    let (starts, stable) = tokio::join!(
+        list_offsets(&cluster, leader, behind.clone(), ListedBound::Start),
+        list_offsets(&cluster, leader, behind, ListedBound::LastStable),
+    );
     let mut deleted = Vec::new();
     for offset in &mut offsets {
         let key = topic_partition(offset);
@@ -253,6 +369,7 @@ async fn count_at_leader(
         };
         if let Some((first, end)) = first.zip(ends.get(&key)) {
             offset.offset = first;
+            offset.held_at = stable.get(&key).copied().filter(|stable| stable < end);
             let records = u64::try_from(end.saturating_sub(first)).unwrap_or(0);
             offset.records = offset.records.or(Some(records));
         }
@@ -260,12 +377,12 @@ async fn count_at_leader(
     (offsets, deleted)
 }
 
-/// The first or the end offsets. It lacks those that the broker does not lead any more, or does not tell in time.
+/// The offsets at one bound of these partitions. It lacks those that the broker does not lead any more, or does not tell in time.
 async fn list_offsets(
     cluster: &Cluster,
     leader: i32,
     topic_partitions: BTreeSet<TopicPartition>,
-    timestamp: i64,
+    bound: ListedBound,
 ) -> BTreeMap<TopicPartition, i64> {
     let mut offsets = BTreeMap::new();
     if topic_partitions.is_empty() {
@@ -277,7 +394,7 @@ async fn list_offsets(
     for (topic, partition_index) in topic_partitions {
         topics.entry(topic).or_default().push(ListOffsetsPartition {
             partition_index,
-            timestamp,
+            timestamp: if bound == ListedBound::Start { -2 } else { -1 },
             ..Default::default()
         });
     }
@@ -286,6 +403,7 @@ async fn list_offsets(
         .map(|(name, partitions)| ListOffsetsTopic { name, partitions });
     let request = ListOffsetsRequest {
         replica_id: -1,
+        isolation_level: i8::from(bound == ListedBound::LastStable),
         topics: topics.collect(),
         ..Default::default()
     };

@@ -13,8 +13,9 @@ pub(crate) mod process;
 pub(crate) mod traffic;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use klamm_broker::control_plane::metrics::{
     DirState, GroupLag, GroupMetrics, LogDirMetrics, TopicMetrics, VoterKnowledge,
@@ -22,6 +23,7 @@ use klamm_broker::control_plane::metrics::{
 use klamm_broker::server::{BOUNDS_US, BrokerMetrics, ClientLoad, PARTS, RequestLatencies};
 use klamm_client::admin::VoterState;
 use klamm_http::{WorkKind, WorkStatus};
+use klamm_monitoring::health::{HealthList, Silence};
 use process::Process;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -32,7 +34,8 @@ use prometheus_client::registry::Registry;
 pub(crate) use prometheus_text::CONTENT_TYPE;
 
 use super::accounts::TaskAccount;
-use super::lag::limit::{groups_behind, is_behind};
+use super::lag::causes::{GroupCauses, main_cause};
+use super::lag::problems::{groups_behind, is_behind};
 use super::standby::MirrorStatus;
 
 /// How many topics have series of their own. The same limit applies to pairs of a group and a topic, for
@@ -42,16 +45,26 @@ pub(crate) const SERIES_MAX: usize = 1_000;
 /// How many client ids have series of their own.
 const CLIENTS_MAX: usize = 100;
 
+/// What the judge of health has found, for the alerts and for `klamm top`.
+#[derive(Default)]
+pub(crate) struct HealthMetrics {
+    pub findings: HealthList,
+    pub silences: Vec<Silence>,
+    pub lag_causes: Arc<GroupCauses>,
+}
+
 /// All metrics, with their present values. A part that runs alone has no figures of a broker.
 pub(crate) fn text(
     figures: Option<(BrokerMetrics, MirrorStatus)>,
     work: Vec<WorkStatus>,
     accounts: Vec<TaskAccount>,
+    health: HealthMetrics,
 ) -> String {
     encode(MetricsCollector {
         figures,
         work,
         accounts,
+        health,
         process: Process::read(),
     })
 }
@@ -69,6 +82,7 @@ struct MetricsCollector {
     figures: Option<(BrokerMetrics, MirrorStatus)>,
     work: Vec<WorkStatus>,
     accounts: Vec<TaskAccount>,
+    health: HealthMetrics,
     process: Process,
 }
 
@@ -84,6 +98,7 @@ impl Collector for MetricsCollector {
             figures,
             work,
             accounts,
+            health,
             process,
         } = self;
         let mut out = MetricWriter(encoder);
@@ -104,6 +119,7 @@ impl Collector for MetricsCollector {
             out.clients(figures)?;
             out.reports(figures)?;
             out.groups(figures)?;
+            out.lag_causes(figures, &health.lag_causes)?;
             super::queues::write_metrics(&figures.snapshot, &mut out)?;
             #[cfg(feature = "tables")]
             super::tables::metrics(
@@ -112,6 +128,7 @@ impl Collector for MetricsCollector {
                 &mut |name, help, series| out.gauges(name, help, series),
             )?;
         }
+        out.problems(health)?;
         out.identity_providers()?;
         out.work(work)?;
         out.accounts(accounts)?;
@@ -148,7 +165,7 @@ pub(crate) fn topics_and_lags(
     if lags.len() > SERIES_MAX {
         // Abandoned groups are the oldest, and must not take the series that an alert needs for a running one.
         let weight = |(group, lag): &(&GroupMetrics, &GroupLag)| {
-            let is_alarming = is_behind(group, lag, figures.now_ms);
+            let is_alarming = is_behind(figures, group, lag);
             (
                 !is_alarming,
                 lag.oldest_ms.unwrap_or(i64::MAX),
@@ -555,9 +572,12 @@ impl MetricWriter<'_> {
             help,
             unchecked_ms as f64 / 1000.0,
         )?;
-        let help =
-            "1 if the latest backup lacks a partition or an object, or if old backups cannot be deleted.";
-        self.gauge("klamm_backup_failing", help, i64::from(backup.problem.is_some()))?;
+        let help = "1 if backups keep failing, if the latest lacks a partition or an object, or if old ones cannot be deleted.";
+        self.gauge(
+            "klamm_backup_failing",
+            help,
+            i64::from(backup.problem.or(backup.failure).is_some()),
+        )?;
         let help = "1 if the latest call to the bucket has failed.";
         self.gauge("klamm_tier_failing", help, i64::from(tier.failure.is_some()))
     }
@@ -788,6 +808,46 @@ impl MetricWriter<'_> {
         self.gauges("klamm_group_lag_seconds", help, ages)
     }
 
+    fn lag_causes(&mut self, figures: &BrokerMetrics, causes: &GroupCauses) -> fmt::Result {
+        let (_, reported) = topics_and_lags(figures);
+        let rows = reported.into_iter().filter_map(|(group, lag)| {
+            let cause = main_cause(causes, &group.id, &lag.topic)?.cause.name();
+            let [group, topic] = labels(group, lag);
+            Some(([group, topic, ("cause", cause)], 1))
+        });
+        let help = "1 for the main `cause` of a group's lag in a topic. There is no series while the group keeps up.";
+        self.gauges("klamm_group_lag_cause", help, rows)
+    }
+
+    fn problems(&mut self, health: &HealthMetrics) -> fmt::Result {
+        let mut subjects: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for finding in health.findings.problems.iter().chain(&health.findings.notes) {
+            let of_name = subjects.entry(&finding.name).or_default();
+            if of_name.len() < SERIES_MAX {
+                of_name.insert(finding.subject.as_deref().unwrap_or_default());
+            }
+        }
+        let rows = subjects.iter().flat_map(|(name, all)| {
+            all.iter()
+                .map(move |subject| ([("problem", *name), ("subject", *subject)], 1))
+        });
+        let help = "1 for each `problem` and `subject` that this node reports, and that is not silenced. The alerts read it.";
+        self.gauges("klamm_problem", help, rows)?;
+        let ends = health.silences.iter().map(|silence| {
+            let labels = [
+                ("problem", &*silence.problem),
+                ("subject", silence.subject.as_deref().unwrap_or_default()),
+            ];
+            (labels, seconds(silence.until_ms))
+        });
+        let help = "The end of each silence, in seconds since 1970.";
+        self.gauges(
+            "klamm_silence_end_timestamp_seconds",
+            help,
+            BTreeMap::from_iter(ends),
+        )
+    }
+
     fn left_out(
         &mut self,
         figures: Option<&BrokerMetrics>,
@@ -912,7 +972,12 @@ mod tests {
         figures.snapshot.groups.extend(abandoned);
         let running = group("billing".to_owned(), 1, figures.now_ms - 600_000);
         figures.snapshot.groups.push(running);
-        let text = text(Some((figures, MirrorStatus::default())), Vec::new(), Vec::new());
+        let text = text(
+            Some((figures, MirrorStatus::default())),
+            Vec::new(),
+            Vec::new(),
+            HealthMetrics::default(),
+        );
         for series in [
             r#"klamm_group_lag_seconds{group="billing",topic="t"} 600"#,
             "klamm_groups_behind 1\n",

@@ -31,9 +31,17 @@ impl MetricWriter<'_> {
         )?;
         #[cfg(feature = "connect")]
         {
+            use klamm_connect::connector::DataWarning::RejectedUpdates;
+            use klamm_connect::worker::data_warnings;
+
             let help = "1 while a connector warns that its copy has placeholders or lacks changes.";
-            let warns =
-                |one: &WorkStatus| usize::from(!klamm_connect::worker::data_warnings(&one.name).is_empty());
+            let warns = |one: &WorkStatus| {
+                usize::from(
+                    data_warnings(&one.name)
+                        .iter()
+                        .any(|warning| warning.kind != Some(RejectedUpdates)),
+                )
+            };
             self.gauges(
                 "klamm_connector_incomplete",
                 help,
@@ -42,7 +50,11 @@ impl MetricWriter<'_> {
             let help =
                 "1 while PostgreSQL rejects the updates of a table because of a connector's publication.";
             let blocks = |one: &WorkStatus| {
-                usize::from(!klamm_connect::worker::rejected_updates(&one.name).is_empty())
+                usize::from(
+                    data_warnings(&one.name)
+                        .iter()
+                        .any(|warning| warning.kind == Some(RejectedUpdates)),
+                )
             };
             self.gauges(
                 "klamm_connector_blocks_updates",

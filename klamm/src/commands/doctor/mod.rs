@@ -18,10 +18,11 @@ use klamm_broker::server::{BindError, BoundListeners};
 use klamm_cli::{Failure, Format, FormatArgs};
 use klamm_consensus::stored_image;
 use klamm_http::{HttpServer, PlatformService};
+use klamm_monitoring::health::{Finding, HealthList};
 use klamm_storage::sys::{Fs, RealFs};
 use klamm_support::web;
 use rustix::fs::Access;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::{LISTENERS, role};
@@ -59,31 +60,25 @@ const HTTP_PORTS: [&str; 6] = [
 const NO_START: &str = "The node does not start until this is fixed.";
 const NO_PORT: &str = "The node runs without this port until this is fixed.";
 
-/// A problem, in the format of the admin port.
-#[derive(Debug, Deserialize, Serialize)]
-struct Problem {
-    name: String,
-    problem: String,
-    advice: String,
-}
-
 #[derive(Debug, Deserialize)]
 struct Health {
     /// `broker` or `controller`.
     role: Option<String>,
-    problems: Vec<Problem>,
+    #[serde(flatten)]
+    findings: HealthList,
 }
 
-/// The problems found so far.
+/// The problems found so far. Those of the settings and the machine come before any node runs, so the table of problems lacks them.
 #[derive(Default)]
-struct Findings(Vec<Problem>);
+struct DoctorFindings(Vec<Finding>);
 
-impl Findings {
+impl DoctorFindings {
     fn add(&mut self, name: &str, problem: impl Into<String>, advice: &str) {
-        self.0.push(Problem {
+        self.0.push(Finding {
             name: name.to_owned(),
-            problem: problem.into(),
+            description: problem.into(),
             advice: advice.to_owned(),
+            ..Finding::default()
         });
     }
 }
@@ -100,7 +95,7 @@ pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
             .write(archive, &arguments.settings, format)
             .await;
     }
-    let (mut findings, mut state) = (Findings::default(), Findings::default());
+    let (mut findings, mut state) = (DoctorFindings::default(), DoctorFindings::default());
     let container = Container::from_environment();
     let who = match load(&arguments.settings, &container) {
         Err(errors) => {
@@ -129,8 +124,9 @@ pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     check_clock(&mut state);
     if arguments.settings.file.is_none() {
-        let counts = |problem: &mut Problem| !crate::admin::accounts::is_tolerated(&problem.name);
-        findings.0.extend(state.0.extract_if(.., counts));
+        findings
+            .0
+            .extend(state.0.extract_if(.., |finding| finding.fails_checks()));
     }
     show(&who, &findings.0, &state.0, arguments.output.format())?;
     match findings.0.len() {
@@ -140,14 +136,25 @@ pub(crate) async fn run(arguments: Doctor) -> Result<(), Failure> {
     }
 }
 
-fn show(who: &str, problems: &[Problem], notes: &[Problem], format: Format) -> std::io::Result<()> {
+fn show(who: &str, problems: &[Finding], notes: &[Finding], format: Format) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     if format == Format::Json {
         let all = json!({ "broker": who, "problems": problems, "notes": notes });
         serde_json::to_writer_pretty(&mut out, &all)?;
         return writeln!(out);
     }
-    let in_words = |found: &Problem| format!("\n{}\n  {}\n  {}\n", found.name, found.problem, found.advice);
+    let in_words = |found: &Finding| {
+        let silence = found
+            .silenced_until_ms
+            .map(|until_ms| format!(" (silenced until {})", klamm_cli::iso(until_ms)));
+        format!(
+            "\n{}{}\n  {}\n  {}\n",
+            found.name,
+            silence.unwrap_or_default(),
+            found.description,
+            found.advice
+        )
+    };
     write!(
         out,
         "{who}\n{}",
@@ -170,7 +177,7 @@ fn show(who: &str, problems: &[Problem], notes: &[Problem], format: Format) -> s
 
 // ---- the configuration
 
-async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Findings) {
+async fn check(config: &BrokerConfig, in_container: bool, findings: &mut DoctorFindings) {
     if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
         findings.add("Settings", problem, NO_START);
     }
@@ -238,7 +245,7 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
 }
 
 /// Finds two listeners, each with its setting, host and port, that want the same address.
-fn check_ports(ports: &[(&str, String, u16)], findings: &mut Findings) {
+fn check_ports(ports: &[(&str, String, u16)], findings: &mut DoctorFindings) {
     let is_everywhere = |host: &str| matches!(host, "" | "0.0.0.0" | "::");
     let plain = |host: &str| host.to_ascii_lowercase().replace("localhost", "127.0.0.1");
     for (index, (name, host, port)) in ports.iter().enumerate().filter(|(_, (.., port))| *port != 0) {
@@ -255,7 +262,7 @@ fn check_ports(ports: &[(&str, String, u16)], findings: &mut Findings) {
     }
 }
 
-fn check_dir(dir: &Path, findings: &mut Findings) {
+fn check_dir(dir: &Path, findings: &mut DoctorFindings) {
     let Some(there) = existing(dir) else { return };
     if !there.is_dir() {
         let problem = format!("{} is not a directory.", there.display());
@@ -278,11 +285,11 @@ fn existing(dir: &Path) -> Option<&Path> {
 // ---- the present state
 
 /// Checks the present state. Returns a sentence that says whether a node is running here.
-async fn check_state(config: &BrokerConfig, findings: &mut Findings) -> String {
+async fn check_state(config: &BrokerConfig, findings: &mut DoctorFindings) -> String {
     let role = role(config.cluster.is_broker);
     let why = match fetch_health(&config.values).await {
         Ok(Some(health)) => {
-            findings.0.extend(health.problems);
+            findings.0.extend(health.findings.into_all());
             return format!("A {} runs here.", health.role.as_deref().unwrap_or(role));
         }
         Ok(None) => {
@@ -327,7 +334,7 @@ async fn fetch_health(values: &Values) -> Result<Option<Health>, String> {
 }
 
 /// Checks for problems that a broker would meet if it started now.
-fn check_start(config: &BrokerConfig, findings: &mut Findings) {
+fn check_start(config: &BrokerConfig, findings: &mut DoctorFindings) {
     if let Err(error @ (BindError::InUse { .. } | BindError::NoPermission { .. })) =
         BoundListeners::bind(config)
     {
@@ -347,7 +354,7 @@ fn check_start(config: &BrokerConfig, findings: &mut Findings) {
     }
 }
 
-fn check_free_space(dir: &Path, findings: &mut Findings) {
+fn check_free_space(dir: &Path, findings: &mut DoctorFindings) {
     if let Some(there) = existing(dir)
         && let Ok(space) = RealFs.space(there)
         && space.usable < FREE_BYTES_MIN
@@ -374,7 +381,7 @@ fn nearest(path: &Path) -> &Path {
 }
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-fn check_clock(findings: &mut Findings) {
+fn check_clock(findings: &mut DoctorFindings) {
     // SAFETY: this plain C structure may be all zeros; with no mode set, the call changes nothing.
     let state = unsafe {
         let mut clock: libc::timex = std::mem::zeroed();
@@ -390,7 +397,7 @@ fn check_clock(findings: &mut Findings) {
 }
 
 /// Writes, reads, lists and deletes an object in the bucket of the tier.
-async fn check_bucket(config: &BrokerConfig, findings: &mut Findings) {
+async fn check_bucket(config: &BrokerConfig, findings: &mut DoctorFindings) {
     let bucket = match crate::bucket::open(config) {
         Ok(Some(bucket)) => bucket,
         Ok(None) => return,

@@ -19,6 +19,7 @@ use crate::data::Record;
 use crate::names::{ANY, ConfigFinding, NameRule};
 use crate::placeholder::PlaceholderHandling;
 use crate::settings::{RawConfig, Setting, Settings};
+pub use crate::task_warning::{DataWarning, TaskWarning};
 
 /// The key in a source partition under which a signal is stored.
 pub(crate) const SIGNAL: &str = "klamm.signal";
@@ -311,8 +312,8 @@ pub trait Source: Sized + Send + 'static {
     }
 
     /// Warnings for the user while the task runs. The task's status shows them.
-    fn warnings(&self) -> &[String] {
-        &[]
+    fn warnings(&self) -> Vec<TaskWarning> {
+        Vec::new()
     }
 
     /// Called before the first poll, with the connector's settings and with the worker's, which has the default converters.

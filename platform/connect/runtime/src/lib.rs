@@ -21,6 +21,7 @@ pub mod plugins;
 mod rest;
 pub mod settings;
 mod stale_rows;
+mod task_warning;
 mod threads;
 pub mod tls;
 pub mod topic_warnings;

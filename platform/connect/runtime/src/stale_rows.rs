@@ -18,9 +18,6 @@ use serde_json::json;
 use crate::data::{Record, SourceNotice};
 use crate::transform::is_change;
 
-/// The beginning of each warning of a sink about its destination.
-pub(crate) const DESTINATION_DIFFERS: &str = "the destination may differ from its source";
-
 /// The cause in the notice behind a truncate event. The event is in one partition, and a sink needs its position in all.
 pub(crate) const TRUNCATE_EVENT: &str =
     "its table was emptied or replaced, or a migration may have changed its keys";

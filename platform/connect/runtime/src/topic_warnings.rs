@@ -1,5 +1,7 @@
 //! Warnings about records that make a topic differ from its table, as they do with Debezium. Pure.
 
+use crate::task_warning::{DataWarning, TaskWarning};
+
 /// How the warning about a skipped truncation begins.
 pub const EMPTIED: &str = "a table was emptied, and its rows stay in the topic";
 
@@ -27,11 +29,7 @@ pub fn skipped_truncation(table: &str) -> String {
     )
 }
 
-/// The words by which `/health` finds a warning about placeholders in a task's status.
-/// Only the status's text reaches the other workers.
-pub const PLACEHOLDER: &str = "has a placeholder for the unchanged large value";
-/// Like [`PLACEHOLDER`], for a warning about missed changes.
-pub const LACKS_CHANGES: &str = "updates and deletions may be missing";
-
-/// How a warning about a table begins whose updates fail because it is published.
-pub const REJECTS_UPDATES: &str = "PostgreSQL rejects UPDATE and DELETE on";
+/// The warning that a topic may lack changes of these tables. Their names are followed by the cause.
+pub fn missed_changes(tables: &str) -> TaskWarning {
+    DataWarning::MissedChanges.with_text(format!("updates and deletions may be missing for {tables}"))
+}

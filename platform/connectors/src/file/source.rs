@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{POLL_BYTES_MAX, PollResult, Source, SourceOffsets};
+use klamm_connect_runtime::connector::{POLL_BYTES_MAX, PollResult, Source, SourceOffsets, TaskWarning};
 use klamm_connect_runtime::data::{Data, Kind, Record, Schema, Value};
 use klamm_connect_runtime::invalid_text::{ReplacementCounter, has_keys_in_values, replaced};
 use klamm_connect_runtime::names::NameRule;
@@ -125,8 +125,8 @@ impl Source for FileSource {
         self.is_poll_full
     }
 
-    fn warnings(&self) -> &[String] {
-        &self.warnings
+    fn warnings(&self) -> Vec<TaskWarning> {
+        self.warnings.iter().cloned().map(TaskWarning::from).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use axum::extract::{Json, Path, Query};
 use klamm_client::admin::{GroupListing, OffsetTarget, QueueLimit, QueueStatus, TimeSpec};
 use klamm_client::{Admin, Error, is_internal_group};
 use klamm_monitoring::lag::{
-    GroupProgress, LeaderTimeouts, PartitionProgress, ages_s, group_progress, progress_in_topic,
+    GroupProgress, LeaderTimeouts, PartitionProgress, ages_s, group_progress, lag_causes, progress_in_topic,
 };
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
@@ -236,6 +236,7 @@ pub(crate) async fn show(
     let waiting = rows.iter().filter(|(row, _)| row.records > Some(0));
     let waiting = waiting.filter_map(|(row, at)| Some((row.topic_partition.clone(), at.next?)));
     let ages_s = ages_s(admin.cluster(), waiting.collect(), AGES_WITHIN).await;
+    let causes = lag_causes(admin.cluster(), &group, &progress, TIMEOUT).await;
     let members = described.members.iter().map(|member| {
         json!({
             "member": &*member.member,
@@ -248,6 +249,7 @@ pub(crate) async fn show(
     let partitions = rows.iter().map(|(row, at)| {
         let topic_partition = &row.topic_partition;
         let queue = at.queue.as_ref();
+        let cause = causes.get(topic_partition).filter(|_| row.records > Some(0));
         let age_s = queue
             .and_then(QueueStatus::due_age_s)
             .or(ages_s.get(topic_partition).copied());
@@ -258,6 +260,9 @@ pub(crate) async fn show(
             "end": at.end,
             "lag": row.records,
             "lag_seconds": age_s.or(row.records.filter(|lag| *lag == 0)),
+            "cause": cause.map(|cause| cause.name()),
+            "cause_description": cause.map(|cause| cause.description(topic_partition)),
+            "advice": cause.map(|cause| cause.advice(&group, topic_partition)),
             "queue": queue.map(queue_json),
             "member": readers.get(topic_partition),
         })

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::addresses::written;
+use crate::cluster_problems::problems_in;
 use crate::health;
 use crate::http_ports::ADMIN;
 use crate::object::Object;
@@ -87,10 +88,8 @@ impl HttpEndpoint {
     /// The first problems in a broker's `/health`; `None` if it has none, or does not tell them.
     pub(crate) async fn broker_problems(&self) -> Option<String> {
         let (_, health) = self.get("/health").await.ok()?;
-        let problems = health["problems"].as_array()?.iter();
-        let problems = problems.filter(|each| each["name"] != "KlammNamesHidden");
-        let problems = problems.filter_map(|each| each["problem"].as_str());
-        let problems: Vec<&str> = problems.take(PROBLEMS_MAX).collect();
+        let problems = problems_in(&health).map(|finding| finding.description);
+        let problems = Vec::from_iter(problems.take(PROBLEMS_MAX));
         (!problems.is_empty()).then(|| problems.join(" "))
     }
 }

@@ -1,10 +1,12 @@
-//! `klamm cluster` without a change. It shows what the cluster tells in time, and then fails with the names of the rest.
+//! `klamm cluster` without a change. It shows what the cluster tells in time, and then fails with the names of the rest, and of
+//! the problems of its nodes, disks and replicas.
 
 use std::collections::BTreeMap;
 
 use klamm_balance::{LogDirs, Placement};
 use klamm_client::admin::{DirDetails, VoterState};
 use klamm_client::{Admin, Error};
+use klamm_monitoring::health::{HealthList, ProblemArea};
 use klamm_protocol::messages::api;
 use klamm_protocol::messages::describe_cluster::{DescribeClusterRequest, OldClients};
 use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
@@ -14,6 +16,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::health::BrokerFindings;
 use crate::timestamps::ago;
 use crate::unseen::{RESPONSE_TIMEOUT, Unseen};
 use crate::{Failure, Format, Report, Table, moves};
@@ -32,7 +35,8 @@ pub(crate) async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     let mut unseen = Unseen::default();
     // A request that waits for a controller would hold up the others on its connection.
     let for_quorum = Admin::new(admin.cluster().sibling());
-    let (quorum, reports) = tokio::join!(
+    let (findings, quorum, reports) = tokio::join!(
+        BrokerFindings::read(admin.cluster()),
         timeout(RESPONSE_TIMEOUT, for_quorum.quorum()),
         query_brokers(admin, &mut unseen)
     );
@@ -80,9 +84,10 @@ pub(crate) async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
         };
         report.fact("balance", summary);
     }
+    findings.show(&mut report);
     report.table(
         "brokers",
-        brokers(admin, placement.as_ref(), &reports, &mut unseen).await,
+        brokers(admin, placement.as_ref(), &reports, &findings.list, &mut unseen).await,
     );
     if let Ok(Some(quorum)) = &quorum {
         report.table("voters", voters(quorum, &mut unseen));
@@ -91,7 +96,7 @@ pub(crate) async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     show_strays(&mut report, &reports.details);
     show_old_clients(&mut report, &reports.old_clients, format);
     report.show(format)?;
-    unseen.check()
+    findings.check(ProblemArea::Cluster, unseen)
 }
 
 /// Asks all brokers at once.
@@ -143,6 +148,7 @@ async fn brokers(
     admin: &Admin,
     placement: Option<&Placement>,
     reports: &BrokerReports,
+    health: &HealthList,
     unseen: &mut Unseen,
 ) -> Table {
     let metadata = admin.cluster().metadata();
@@ -157,7 +163,7 @@ async fn brokers(
         listed.insert(*id, (broker.address.clone(), broker.rack.clone()));
     }
     let mut table = Table::new(&[
-        "broker", "address", "rack", "state", "replicas", "leaders", "drained",
+        "broker", "address", "rack", "state", "replicas", "leaders", "drained", "problem",
     ]);
     for (id, (address, rack)) in &listed {
         let state = match (
@@ -169,6 +175,8 @@ async fn brokers(
             (false, _) => "down",
         };
         let leaders = placement.map(|all| all.partitions.iter().filter(|one| one.leader == *id).count());
+        let own = health.problems.iter().filter(|finding| finding.blames(*id));
+        let worst = own.min_by_key(|finding| finding.severity);
         table.row([
             json!(id),
             json!(address),
@@ -177,6 +185,7 @@ async fn brokers(
             json!(placement.map(|all| moves::replicas_on(all, *id))),
             json!(leaders),
             json!(placement.map(|all| all.drained.contains(id))),
+            json!(worst.map(|finding| &finding.name)),
         ]);
     }
     table

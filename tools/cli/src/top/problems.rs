@@ -1,21 +1,31 @@
 //! The problems that `klamm top` shows, from `/health/cluster`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use klamm_monitoring::health::{HealthList, Problem};
 use klamm_security::Secret;
 use klamm_support::web;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 
+use crate::Report;
+use crate::health::show_list;
 use crate::unseen::Unseen;
-use crate::{Report, Table};
+
+/// The problems that have a word of their own in the table of brokers, the worst first.
+const STATES: [(Problem, &str); 6] = [
+    (Problem::LogDirFailed, "disk failed"),
+    (Problem::LogDirFull, "disk full"),
+    (Problem::PartitionsOutOfService, "out of service"),
+    (Problem::UnderMinIsr, "under min ISR"),
+    (Problem::UnderReplicated, "under-replicated"),
+    (Problem::BrokerGone, "brokers missing"),
+];
 
 /// What the admin ports say about their cluster.
 #[derive(Default)]
 pub(crate) struct ClusterProblems {
-    /// The nodes that report each problem, by its name and description.
-    problems: BTreeMap<(String, String), BTreeSet<i64>>,
-    /// By part, name and reason. A node alone may know only some of a loss, so the largest count is kept.
-    losses: BTreeMap<[String; 3], Value>,
+    list: HealthList,
     /// The node behind each admin port.
     ids: BTreeMap<String, i64>,
     /// Why a node's problems are missing.
@@ -32,19 +42,6 @@ pub(crate) async fn request_list(
 ) -> Option<Value> {
     let url = format!("{url}/health/cluster?peers={with_peers}");
     serde_json::from_slice(&web::get(user, &url, None).await.ok()?).ok()
-}
-
-/// The sentence of a loss, and its latest record.
-fn loss_description(problem: &Value) -> String {
-    let sentence = problem["problem"].as_str().unwrap_or_default();
-    let latest = &problem["loss"]["latest"];
-    match latest["topic"].as_str() {
-        Some(topic) => format!(
-            "{sentence} The latest is {topic}-{} at offset {}.",
-            latest["partition"], latest["offset"]
-        ),
-        None => sentence.to_owned(),
-    }
 }
 
 impl ClusterProblems {
@@ -71,25 +68,10 @@ impl ClusterProblems {
                 None => drop(self.errors.insert(id, text(&node["error"]))),
             }
         }
+        let mut list = HealthList::deserialize(report).unwrap_or_default();
         // The report has a line of its own about hidden names.
-        for problem in list(&report["problems"])
-            .iter()
-            .filter(|one| one["name"] != "KlammNamesHidden")
-        {
-            if let Some(loss) = problem.get("loss") {
-                let key = ["part", "name", "reason"].map(|field| text(&loss[field]));
-                let known = self.losses.entry(key).or_default();
-                if loss["count"].as_u64() > known["loss"]["count"].as_u64() {
-                    known.clone_from(problem);
-                }
-                continue;
-            }
-            let nodes = self
-                .problems
-                .entry((text(&problem["name"]), text(&problem["problem"])))
-                .or_default();
-            nodes.extend(list(&problem["nodes"]).iter().filter_map(Value::as_i64));
-        }
+        list.problems.retain(|finding| !finding.is(Problem::NamesHidden));
+        self.list.merge(list);
     }
 
     fn has_port(&self, id: i64) -> bool {
@@ -101,16 +83,26 @@ impl ClusterProblems {
         self.ids.keys()
     }
 
-    /// Whether the node with this `HOST:PORT` reports a problem; `None` if it gave no list.
-    pub(crate) fn concern(&self, address: &str) -> Option<bool> {
+    /// The state of the node with this `HOST:PORT`, after its rank: the worst has the lowest.
+    pub(crate) fn state_of(&self, address: &str) -> (usize, &'static str) {
         if self.unlisted.iter().any(|url| super::address_of(url) == address) {
-            return None;
+            return (STATES.len(), "not seen");
         }
         let id = self.ids.iter().find(|(url, _)| super::address_of(url) == address);
-        let mut reporters = self.problems.values();
-        // A loss is one of the cluster, and only warns if it is tolerated.
-        let has_loss = self.losses.values().any(|one| one["loss"]["kind"] != "tolerated");
-        Some(has_loss || reporters.any(|nodes| id.is_none_or(|(_, id)| nodes.contains(id))))
+        let id = id.and_then(|(_, id)| i32::try_from(*id).ok()).unwrap_or(-1);
+        let mut own = self
+            .list
+            .problems
+            .iter()
+            .filter(|finding| finding.nodes.contains(&id));
+        match STATES
+            .iter()
+            .position(|(problem, _)| own.clone().any(|finding| finding.is(*problem)))
+        {
+            Some(rank) => (rank, STATES[rank].1),
+            None if own.any(|finding| finding.blames(id)) => (STATES.len(), "problem"),
+            None => (STATES.len() + 1, "ok"),
+        }
     }
 
     /// The nodes without a known admin port, each with the cause.
@@ -144,17 +136,6 @@ impl ClusterProblems {
             let advice = "their groups, their problems and their part of each topic's figures may be missing; --admin or klamm.admin.peers lists the admin ports";
             report.fact("not_reached", format!("{}: {advice}", missing.join(", ")));
         }
-        let mut table = Table::new(&["problem", "nodes", "description"]);
-        for ((name, description), nodes) in &self.problems {
-            table.row([json!(name), json!(nodes), json!(description)]);
-        }
-        for one in self.losses.values() {
-            table.row([
-                one["name"].clone(),
-                one["nodes"].clone(),
-                json!(loss_description(one)),
-            ]);
-        }
-        report.table("problems", table);
+        show_list(&self.list, report);
     }
 }

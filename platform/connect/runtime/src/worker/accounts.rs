@@ -60,6 +60,19 @@ pub fn task_accounts() -> Vec<TaskAccount> {
     found
 }
 
+/// The groups in which deleted connectors have read. Their offsets stay, for a successor with the same name.
+pub fn deleted_sink_groups() -> Vec<String> {
+    let mut found = Vec::new();
+    for worker in workers() {
+        let state = worker.state();
+        let groups = state
+            .deleted()
+            .map(|(name, settings)| super::sink::group(name, settings));
+        found.extend(groups.map(|group| group.to_string()));
+    }
+    found
+}
+
 /// The line about a loss in a task's status.
 pub(super) fn warning(loss: &LeftOut) -> String {
     let position = loss.latest.as_ref().map(|latest| {

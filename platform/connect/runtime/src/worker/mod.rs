@@ -33,6 +33,7 @@ pub(crate) mod state;
 mod statuses;
 pub(crate) mod task;
 mod topic_limits;
+mod upgrade;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,9 +47,9 @@ use klamm_support::sync::lock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-pub use self::accounts::{TaskAccount, task_accounts};
+pub use self::accounts::{TaskAccount, deleted_sink_groups, task_accounts};
 pub use self::counts::ErrorTotals;
-pub use self::data_warnings::{DataWarning, data_warnings, rejected_updates};
+pub use self::data_warnings::data_warnings;
 pub(crate) use self::group::WorkerMember;
 use self::hosting::Hosting;
 pub(crate) use self::operations::RestError;

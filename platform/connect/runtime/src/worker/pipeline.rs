@@ -14,7 +14,6 @@ use klamm_support::memory::value_size_check;
 use klamm_support::sync::lock;
 use tokio::time::Instant;
 
-use super::data_warnings::RECORDS_LEFT_OUT;
 use crate::convert::{Codec, text_of};
 use crate::counted_warning::CountedWarning;
 use crate::data::{Data, Record, SourceNotice, Value};
@@ -130,7 +129,7 @@ impl Pipeline {
     /// The warnings about a source's records that have not reached their topics.
     pub(crate) fn source_warnings(&self, now: Instant) -> impl Iterator<Item = String> + use<> {
         let left_out = self.left_out.warning(now, |records, last| {
-            format!("{RECORDS_LEFT_OUT}. Since the task started: {records}; the last was {last}")
+            format!("errors.tolerance=all has left out records. Since the task started: {records}; the last was {last}")
         });
         let truncations = self.dropped_truncations.warning(now, |events, last| {
             format!(

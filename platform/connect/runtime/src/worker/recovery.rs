@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::connector::RetryHint;
 use crate::settings::Settings;
+use crate::task_warning::TaskWarning;
 
 /// After a task has made progress for this long, its earlier failures no longer count.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -92,8 +93,8 @@ pub(crate) struct TaskRecovery {
     ///
     /// Invariant: only progress clears it. A connection alone proves nothing: a full or read-only server accepts one too.
     pub failure_trace: Option<String>,
-    /// The trace of the task while it is RUNNING.
-    pub warnings_trace: Option<String>,
+    /// The warnings of the task while it is RUNNING.
+    pub warnings: Vec<TaskWarning>,
     /// Whether a sink has begun to write records since its last progress.
     pub has_unwritten_records: bool,
     /// Whether the present attempt has ended for a lack of memory that may pass.
@@ -119,7 +120,7 @@ impl TaskRecovery {
             working_since: None,
             progress_at: now,
             failure_trace: None,
-            warnings_trace: None,
+            warnings: Vec::new(),
             has_unwritten_records: false,
             lacks_memory: false,
             write_limit: WriteLimit::default(),
@@ -129,7 +130,7 @@ impl TaskRecovery {
     pub(crate) fn begin_attempt(&mut self, now: Instant) {
         self.working_since = None;
         self.progress_at = now;
-        self.warnings_trace = None;
+        self.warnings.clear();
     }
 
     /// The task has copied records, or found that there are none. Returns whether that changes its status.

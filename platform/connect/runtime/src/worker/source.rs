@@ -216,10 +216,11 @@ async fn copy<S: Source>(
     let started = Instant::now();
     let wait_max = settings.millis("klamm.standby.wait.ms");
     let mut hold = StandbyHold::new(writer.context.shared.cluster.clone(), wait_max);
-    let mut warnings: Vec<String> = Vec::new();
+    let mut warnings = Vec::new();
     loop {
-        let mut present = Vec::from_iter(source.warnings().iter().cloned().chain(hold.status_warning()));
-        present.extend(writer.pipeline.source_warnings(Instant::now()));
+        let mut present = source.warnings();
+        present.extend(hold.status_warning().map(Into::into));
+        present.extend(writer.pipeline.source_warnings(Instant::now()).map(Into::into));
         if warnings != present {
             warnings = present;
             writer.context.report_warnings(&warnings).await;

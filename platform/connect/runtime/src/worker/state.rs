@@ -10,7 +10,7 @@
 //!            target-state-NAME         {"state": "STARTED" | "PAUSED", "state.v2": ... | "STOPPED"}
 //!            restart-connector-NAME    {"include-tasks": ..., "only-failed": ...}
 //! statuses   status-connector-NAME     {"state": ..., "trace": ..., "worker_id": ..., "generation": ...}
-//!            status-task-NAME-N        the same
+//!            status-task-NAME-N        the same, and beside a trace its "data_warnings", which Kafka does not have
 //!            status-topic-T:connector-NAME  {"topic": {...}}: the connector has used the topic
 //!            status-account-NAME-N     {"records": {...}, "errors": {...}}: a task's counts, which Kafka does not have
 //!            status-stale-T:CAUSE      {"offsets": [...], ...}: a notice of stale rows, which Kafka does not have either
@@ -25,8 +25,10 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::counts::TaskCounts;
+use super::upgrade;
 use crate::settings::RawConfig;
 use crate::stale_rows::{MOVED_SUFFIX, STATUS_PREFIX, StaleNotice};
+use crate::task_warning::TaskWarning;
 
 /// The setting in which a connector and its tasks store their owner.
 pub(crate) const OWNER: &str = "klamm.owner";
@@ -131,6 +133,8 @@ pub(crate) struct UnitStatus {
     pub state: String,
     /// The error, if it has failed.
     pub trace: Option<String>,
+    /// The warnings in the trace that tell of harm to data.
+    pub data_warnings: Vec<TaskWarning>,
     /// The worker that reported it.
     pub worker: String,
 }
@@ -185,10 +189,15 @@ impl RestartRequest {
     }
 }
 
+/// How many deleted connectors are remembered.
+const DELETED_MAX: usize = 10_000;
+
 /// The state that all workers share.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterState {
     connectors: BTreeMap<String, Connector>,
+    /// The connectors that were deleted, each with the setting that has named its group, if any.
+    deleted: BTreeMap<String, RawConfig>,
     statuses: BTreeMap<WorkUnit, UnitStatus>,
     counts: BTreeMap<WorkUnit, TaskCounts>,
     /// The topics that each connector has used. Their records are in another topic than those of connectors, and may
@@ -222,8 +231,9 @@ impl ClusterState {
                     let connector = self.connectors.entry(name.to_owned()).or_default();
                     connector.has_new_settings |= connector.settings != settings;
                     connector.settings = settings;
+                    self.deleted.remove(name);
                 }
-                None => drop(self.connectors.remove(name)),
+                None => self.delete(name),
             }
         } else if let Some(name) = key.strip_prefix("target-state-") {
             let name_of = |value: &Json| {
@@ -257,6 +267,20 @@ impl ClusterState {
             });
         }
         None
+    }
+
+    fn delete(&mut self, name: &str) {
+        let mut settings = self.connectors.remove(name).unwrap_or_default().settings;
+        settings.retain(|setting, _| setting == "consumer.override.group.id");
+        if self.deleted.len() >= DELETED_MAX {
+            self.deleted.pop_first();
+        }
+        self.deleted.entry(name.to_owned()).or_insert(settings);
+    }
+
+    /// The connectors that were deleted, as far as the topic still tells, each with the setting that has named its group.
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = (&String, &RawConfig)> {
+        self.deleted.iter()
     }
 
     /// Applies a record of the status topic.
@@ -302,6 +326,10 @@ impl ClusterState {
                 let status = UnitStatus {
                     state,
                     trace: text("trace"),
+                    data_warnings: match value.and_then(|value| value.get("data_warnings")) {
+                        Some(warnings) => Vec::deserialize(warnings).unwrap_or_default(),
+                        None => upgrade::data_warnings_in(&text("trace").unwrap_or_default()),
+                    },
                     worker: text("worker_id").unwrap_or_default(),
                 };
                 self.statuses.insert(unit, status);
@@ -588,5 +616,34 @@ mod tests {
         assert!(state.status(&WorkUnit::Task("a-b".into(), 0)).is_none());
         state.apply_status("status-topic-t:connector-a-b", Some(&json!({"topic": {}})));
         assert_eq!(state.topics("a-b").collect::<Vec<_>>(), ["t"]);
+    }
+
+    #[test]
+    fn the_kind_of_a_warning_is_its_field_and_only_without_that_follows_from_its_words() {
+        use crate::task_warning::DataWarning::{MissedChanges, Placeholder};
+        let trace = "Warning: updates and deletions may be missing for t";
+        let typed = json!([{"kind": "placeholder", "text": "any words"}]);
+        for (value, expected) in [
+            (
+                json!({"state": "RUNNING", "trace": trace}),
+                vec![Some(MissedChanges)],
+            ),
+            (
+                json!({"state": "RUNNING", "trace": trace, "data_warnings": []}),
+                vec![],
+            ),
+            (
+                json!({"state": "RUNNING", "trace": trace, "data_warnings": typed}),
+                vec![Some(Placeholder)],
+            ),
+        ] {
+            let mut state = ClusterState::default();
+            state.apply_status("status-task-a-0", Some(&value));
+            let status = state.status(&WorkUnit::Task("a".into(), 0)).unwrap();
+            assert_eq!(
+                Vec::from_iter(status.data_warnings.iter().map(|one| one.kind)),
+                expected
+            );
+        }
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::shared::WorkerShared;
 use super::state::{UnitStatus, WorkUnit};
 use crate::ConnectError;
+use crate::task_warning::TaskWarning;
 
 /// The wait before a repair. A status is usually read back by then, and two workers that both take a unit for their own
 /// overwrite each other no faster.
@@ -27,9 +28,35 @@ pub(crate) type Statuses = BTreeMap<WorkUnit, UnitStatus>;
 impl WorkerShared {
     /// Writes the status of a unit. An error is only logged, as the unit can continue without it.
     pub(crate) async fn report(&self, unit: &WorkUnit, state: &str, trace: Option<String>) {
+        self.report_status(unit, state, trace, Vec::new()).await;
+    }
+
+    /// Like [`WorkerShared::report`], for a task that runs with these warnings.
+    pub(crate) async fn report_running(&self, unit: &WorkUnit, mut warnings: Vec<TaskWarning>) {
+        let lines = Vec::from_iter(
+            warnings
+                .iter()
+                .map(|warning| format!("Warning: {}", warning.text)),
+        );
+        let trace = (!lines.is_empty()).then(|| lines.join("\n"));
+        warnings.retain(|warning| warning.kind.is_some());
+        for warning in &mut warnings {
+            warning.text = klamm_http::redact::message(&warning.text).into_owned();
+        }
+        self.report_status(unit, "RUNNING", trace, warnings).await;
+    }
+
+    async fn report_status(
+        &self,
+        unit: &WorkUnit,
+        state: &str,
+        trace: Option<String>,
+        data_warnings: Vec<TaskWarning>,
+    ) {
         let status = UnitStatus {
             state: state.to_owned(),
             trace: trace.map(|trace| klamm_http::redact::message(&trace).into_owned()),
+            data_warnings,
             worker: self.options.worker.clone(),
         };
         self.own_statuses
@@ -84,9 +111,12 @@ impl WorkerShared {
 
     async fn write_statuses(&self, statuses: Statuses) -> Result<(), ConnectError> {
         let record = |(unit, status): (WorkUnit, UnitStatus)| {
-            let value = json!({
+            let mut value = json!({
                 "state": status.state, "trace": status.trace, "worker_id": status.worker, "generation": 0,
             });
+            if status.trace.is_some() {
+                value["data_warnings"] = json!(status.data_warnings);
+            }
             (unit.status_key(), Some(value))
         };
         let records = statuses.into_iter().map(record).collect();

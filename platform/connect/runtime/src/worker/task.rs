@@ -20,6 +20,7 @@ use crate::ConnectError;
 use crate::connector::{BoxFuture, SourceOffsets};
 use crate::login::{self, Login};
 use crate::settings::{RawConfig, Settings};
+use crate::task_warning::TaskWarning;
 
 /// How long a fenced task waits before it restarts and fences the other instance in turn. Meanwhile its worker learns
 /// from a heartbeat whether the group has assigned the task to another worker.
@@ -103,14 +104,12 @@ impl TaskContext {
 
     async fn write_status(&self) {
         let _writing = self.state.status_lock.lock().await;
-        let (state, trace) = {
-            let recovery = self.recovery();
-            match &recovery.failure_trace {
-                Some(trace) => ("FAILED", Some(trace.clone())),
-                None => ("RUNNING", recovery.warnings_trace.clone()),
-            }
-        };
-        self.shared.report(&self.unit(), state, trace).await;
+        let failure = self.recovery().failure_trace.clone();
+        if failure.is_some() {
+            return self.shared.report(&self.unit(), "FAILED", failure).await;
+        }
+        let warnings = self.recovery().warnings.clone();
+        self.shared.report_running(&self.unit(), warnings).await;
     }
 
     /// Reports that the task has started. One that is FAILED stays so until it makes progress.
@@ -128,13 +127,11 @@ impl TaskContext {
     }
 
     /// Replaces the warnings that the status shows while the task is running.
-    pub(crate) async fn report_warnings(&self, warnings: &[String]) {
-        let mut lines = Vec::new();
+    pub(crate) async fn report_warnings(&self, warnings: &[TaskWarning]) {
         for warning in warnings {
-            tracing::warn!("{warning}");
-            lines.push(format!("Warning: {warning}"));
+            tracing::warn!("{}", warning.text);
         }
-        self.recovery().warnings_trace = (!lines.is_empty()).then(|| lines.join("\n"));
+        self.recovery().warnings = warnings.to_vec();
         self.write_status().await;
     }
 

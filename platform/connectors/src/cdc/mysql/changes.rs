@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::SourceOffsets;
+use klamm_connect_runtime::connector::{SourceOffsets, TaskWarning};
 use klamm_connect_runtime::data::{Record, Value};
+use klamm_connect_runtime::topic_warnings::missed_changes;
 use serde_json::Value as Json;
 
 use super::byte_reader::{ByteReader, ParseResult, text};
@@ -291,13 +292,22 @@ impl ChangeProcessor {
     }
 
     /// The warnings that are stored with the offsets.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let stored = self.position.notes.warnings.iter().cloned();
-        stored.chain(self.position.keyless.warning()).collect()
+    pub(crate) fn warnings(&self) -> Vec<TaskWarning> {
+        let notes = &self.position.notes;
+        let missed = notes.missed_changes.iter().map(|table| missed_changes(table));
+        let plain = notes
+            .warnings
+            .iter()
+            .cloned()
+            .chain(self.position.keyless.warning());
+        missed.chain(plain.map(TaskWarning::from)).collect()
     }
 
     pub(crate) fn warn(&mut self, warning: String) {
-        let warnings = &mut self.position.notes.warnings;
+        Self::store_warning(&mut self.position.notes.warnings, warning);
+    }
+
+    fn store_warning(warnings: &mut Vec<String>, warning: String) {
         if !warnings.contains(&warning) {
             tracing::warn!("{warning}");
             warnings.push(warning);

@@ -57,7 +57,9 @@ mod warnings;
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{PendingWrite, PollResult, Source, SourceOffsets, TaskPlan};
+use klamm_connect_runtime::connector::{
+    PendingWrite, PollResult, Source, SourceOffsets, TaskPlan, TaskWarning,
+};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
@@ -92,10 +94,10 @@ struct BinlogTask {
     /// The notices of stale rows for the first poll.
     notices: Vec<Record>,
     /// The warnings about the lists of tables and columns during the snapshot. The stream keeps its own up to date.
-    filter_warnings: Vec<String>,
+    filter_warnings: Vec<TaskWarning>,
     /// The warnings of the phase, which outlast its end, and all warnings.
-    phase_warnings: Vec<String>,
-    warnings: Vec<String>,
+    phase_warnings: Vec<TaskWarning>,
+    warnings: Vec<TaskWarning>,
 }
 
 /// A task whose snapshot may have to wait for its lock.
@@ -192,8 +194,8 @@ impl<const IS_MARIADB: bool> Source for BinlogSource<IS_MARIADB> {
         self.0.options.read_converters(connector, worker);
     }
 
-    fn warnings(&self) -> &[String] {
-        &self.0.warnings
+    fn warnings(&self) -> Vec<TaskWarning> {
+        self.0.warnings.clone()
     }
 
     fn signal_topic(&self) -> Option<(&str, &str)> {
@@ -268,7 +270,11 @@ impl BinlogTask {
         } = *starting;
         let mut changes = start.changes;
         self.notices = std::mem::take(&mut changes.notices);
-        self.filter_warnings = filter_warnings(&self.options, &changes);
+        self.filter_warnings = Vec::from_iter(
+            filter_warnings(&self.options, &changes)
+                .into_iter()
+                .map(TaskWarning::from),
+        );
         for (partition, _) in positions.signals() {
             self.pending_offsets.set(partition.clone(), Json::Null);
         }
@@ -320,7 +326,7 @@ impl BinlogTask {
         };
         match &self.phase {
             TaskPhase::Starting(starting) => {
-                self.phase_warnings = Vec::from_iter(starting.start.locks.warning())
+                self.phase_warnings = Vec::from_iter(starting.start.locks.warning().map(TaskWarning::from))
             }
             TaskPhase::Tables(tables) => {
                 self.phase_warnings = [self.filter_warnings.clone(), tables.2.warnings()].concat()
@@ -332,7 +338,12 @@ impl BinlogTask {
             TaskPhase::Done => {}
         }
         self.warnings.clone_from(&self.phase_warnings);
-        self.warnings.extend(options.replacements.warning(Instant::now()));
+        self.warnings.extend(
+            options
+                .replacements
+                .warning(Instant::now())
+                .map(TaskWarning::from),
+        );
         polled
             .positions
             .include(std::mem::take(&mut self.pending_offsets));

@@ -58,6 +58,9 @@ pub(crate) struct OffsetExtras {
     pub synced_copies: Vec<String>,
     /// Warnings for the user, oldest first. A repair request clears them.
     pub warnings: Vec<String>,
+    /// Like those, the tables whose topics may lack changes, each with the cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missed_changes: Vec<String>,
 }
 
 /// How many migrations of pt-online-schema-change may run at once.

@@ -133,6 +133,7 @@ pub(crate) async fn prepare(
     }
     if is_repair_requested {
         changes.position.notes.warnings.clear();
+        changes.position.notes.missed_changes.clear();
         changes.position.keyless.clear_warning();
     }
     if accepted_gap.is_some() {
@@ -377,6 +378,7 @@ async fn gap(
             empty_topics: std::mem::take(&mut position.notes.empty_topics),
             snapshot_truncates: position.notes.snapshot_truncates,
             warnings: std::mem::take(&mut position.notes.warnings),
+            missed_changes: std::mem::take(&mut position.notes.missed_changes),
             ..OffsetExtras::default()
         };
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{PendingWrite, PollResult, poll_bytes};
+use klamm_connect_runtime::connector::{PendingWrite, PollResult, TaskWarning, poll_bytes};
 use klamm_connect_runtime::data::Record;
 use klamm_protocol::Str;
 use klamm_support::clock::unix_us;
@@ -66,7 +66,7 @@ pub(crate) struct BinlogStream {
     failure: Option<ConnectError>,
     /// The warnings that follow from the table definitions, and all warnings.
     table_warnings: Vec<String>,
-    warnings: Vec<String>,
+    warnings: Vec<TaskWarning>,
     /// The tables that the catalog lacked at the last check, and the end of the binlog after that check.
     unknown_tables: (Vec<TableId>, BinlogCoordinates),
     table_check_due: Instant,
@@ -109,7 +109,7 @@ impl BinlogStream {
         }
     }
 
-    pub(crate) fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[TaskWarning] {
         &self.warnings
     }
 
@@ -156,19 +156,20 @@ impl BinlogStream {
             self.table_warnings = table_warnings(&self.server, changes);
             self.table_warnings.extend(filter_warnings(options, changes));
         }
-        self.warnings = [&self.table_warnings[..], &changes.warnings()].concat();
+        self.warnings = Vec::from_iter(self.table_warnings.iter().cloned().map(TaskWarning::from));
+        self.warnings.extend(changes.warnings());
         if changes.position.progress.tables.is_empty() {
             self.locks = SnapshotLocks::default();
         }
-        self.warnings.extend(self.locks.warning());
+        self.warnings.extend(self.locks.warning().map(TaskWarning::from));
         let (unknown, checked_at) = &mut self.unknown_tables;
         unknown.retain(|table| !changes.catalog.has(table));
         if !unknown.is_empty() && changes.position.binlog.at >= *checked_at {
-            self.warnings.push(format!(
+            self.warnings.push(TaskWarning::from(format!(
                 "{:.500}: not created in the binary log, so the topic lacks the rows. The snapshot begins at the first \
                  logged change, or when you restart the task",
                 Vec::from_iter(unknown.iter().map(TableId::plain)).join(", ")
-            ));
+            )));
         }
         let has_moved = self.returned.as_ref().is_none_or(|binlog| {
             (now >= self.idle_due || self.failure.is_some()) && *binlog != changes.position.binlog

@@ -48,7 +48,9 @@ mod warnings;
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{PendingWrite, PollResult, Source, SourceOffsets, TaskPlan};
+use klamm_connect_runtime::connector::{
+    PendingWrite, PollResult, Source, SourceOffsets, TaskPlan, TaskWarning,
+};
 use klamm_connect_runtime::data::Record;
 use klamm_connect_runtime::names::{ConfigFinding, NameRule};
 use klamm_connect_runtime::settings::{RawConfig, Setting, Settings};
@@ -84,7 +86,7 @@ pub(crate) struct PostgresSource {
     first_warnings: Warnings,
     /// When a running snapshot next looks for tables that reject updates.
     identities_due: Instant,
-    warnings: Vec<String>,
+    warnings: Vec<TaskWarning>,
 }
 
 enum TaskPhase {
@@ -167,7 +169,9 @@ impl Source for PostgresSource {
         let start = start.map_err(until_first_table)?;
         let mut first_warnings =
             warnings::find(&options, &mut connection, &start.publication, &tables).await?;
-        first_warnings.others.extend(start.warnings);
+        first_warnings
+            .others
+            .extend(start.warnings.into_iter().map(TaskWarning::from));
         let mut source = PostgresSource {
             identities_due: Instant::now() + options.status_interval,
             options,
@@ -217,7 +221,11 @@ impl Source for PostgresSource {
         let mut polled = match &mut self.phase {
             TaskPhase::Tables(snapshot) => {
                 let (polled, end) = snapshot.poll(&self.options).await?;
-                self.warnings = Vec::from_iter(self.first_warnings.all().chain(snapshot.warning()));
+                self.warnings = Vec::from_iter(
+                    self.first_warnings
+                        .all()
+                        .chain(snapshot.warning().map(TaskWarning::from)),
+                );
                 if let Some(position) = end {
                     let connection = Connection::open(&self.address, false).await?;
                     self.follow(connection, position).await?;
@@ -239,8 +247,11 @@ impl Source for PostgresSource {
             self.warnings = stream.warnings();
         }
         let inexact = self.options.common.naming.inexact_key_warning.get();
-        let new = inexact.filter(|warning| !self.warnings.contains(warning));
-        self.warnings.extend(new.cloned());
+        let new = inexact
+            .cloned()
+            .map(TaskWarning::from)
+            .filter(|warning| !self.warnings.contains(warning));
+        self.warnings.extend(new);
         Ok(polled)
     }
 
@@ -252,8 +263,8 @@ impl Source for PostgresSource {
         }
     }
 
-    fn warnings(&self) -> &[String] {
-        &self.warnings
+    fn warnings(&self) -> Vec<TaskWarning> {
+        self.warnings.clone()
     }
 
     fn signal_topic(&self) -> Option<(&str, &str)> {

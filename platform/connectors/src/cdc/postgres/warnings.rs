@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_connect_runtime::topic_warnings::{LACKS_CHANGES, PLACEHOLDER, REJECTS_UPDATES};
+use klamm_connect_runtime::connector::{DataWarning, TaskWarning};
+use klamm_connect_runtime::topic_warnings::missed_changes;
 
 use super::catalog::{self, id_array, inserts_name};
 use super::gap::Publication;
@@ -21,12 +22,14 @@ const WARNINGS_MAX: usize = 10;
 pub(crate) struct Warnings {
     /// They concern the application, so they come first.
     pub rejected_updates: Vec<String>,
-    pub others: Vec<String>,
+    pub others: Vec<TaskWarning>,
 }
 
 impl Warnings {
-    pub(crate) fn all(&self) -> impl Iterator<Item = String> {
-        self.rejected_updates.iter().chain(&self.others).cloned()
+    pub(crate) fn all(&self) -> impl Iterator<Item = TaskWarning> {
+        let rejected = self.rejected_updates.iter().cloned();
+        let rejected = rejected.map(|text| DataWarning::RejectedUpdates.with_text(text));
+        rejected.chain(self.others.iter().cloned())
     }
 }
 
@@ -39,14 +42,24 @@ pub(crate) async fn find(
 ) -> Result<Warnings, PgError> {
     let mut rejected_updates = Vec::new();
     let mut warnings = of_past_changes(options, publication, tables);
-    warnings.extend(of_lists(options, connection, tables).await?);
+    warnings.extend(
+        of_lists(options, connection, tables)
+            .await?
+            .into_iter()
+            .map(TaskWarning::from),
+    );
     if options.common.streams_changes {
         let faults = identity_faults(connection, &options.publication).await?;
         rejected_updates = of_rejected_updates(options, connection, &faults).await?;
-        warnings.extend(of_mode(options, publication, &faults));
+        warnings.extend(of_mode(options, publication, &faults).map(TaskWarning::from));
         warnings.extend(of_identities(options, publication, tables, &faults));
-        warnings.extend(of_publication(options, connection, publication, tables, &faults).await?);
-        warnings.extend(of_generated_columns(options, connection, publication, tables).await?);
+        let left_out = of_publication(options, connection, publication, tables, &faults).await?;
+        warnings.extend(left_out.into_iter().map(TaskWarning::from));
+        warnings.extend(
+            of_generated_columns(options, connection, publication, tables)
+                .await?
+                .map(TaskWarning::from),
+        );
     }
     Ok(Warnings {
         rejected_updates,
@@ -59,7 +72,7 @@ fn of_past_changes(
     options: &PostgresOptions,
     publication: &Publication,
     tables: &[(u32, TableId)],
-) -> Vec<String> {
+) -> Vec<TaskWarning> {
     let names = |ids: &BTreeSet<u32>| {
         let meant = tables.iter().filter(|(id, _)| ids.contains(id));
         Some(Vec::from_iter(meant.map(|(_, table)| table.plain())).join(", "))
@@ -69,30 +82,30 @@ fn of_past_changes(
     let placeholders = tables.iter().filter_map(|(id, table)| {
         let column = publication.placeholders.get(id)?;
         Some(format!(
-            "an update of {} {PLACEHOLDER} in {column}",
+            "an update of {} has a placeholder for the unchanged large value in {column}",
             table.plain()
         ))
     });
     let placeholders = Vec::from_iter(placeholders).join("; ");
     if !placeholders.is_empty() {
-        warnings.push(format!(
+        warnings.push(DataWarning::Placeholder.with_text(format!(
             "{placeholders:.2000}. The role may not read the row, the table has no key, or post.processors leaves the column \
              out. Correct that, or give the table REPLICA IDENTITY FULL. Then send execute-snapshot"
-        ));
+        )));
     }
     warnings.extend(names(&publication.outdated).map(|names| {
-        format!(
-            "{LACKS_CHANGES} for {names:.500}: a migration may have changed its old rows, and it has no key, or the settings \
+        missed_changes(&format!(
+            "{names:.500}: a migration may have changed its old rows, and it has no key, or the settings \
              allow no snapshot of it. Send execute-snapshot, or accept that: {}",
             options.common.repair_request
-        )
+        ))
     }));
     warnings.extend(names(&publication.incomplete).map(|names| {
-        format!(
-            "{LACKS_CHANGES} for {names:.500}, as only inserts were published for a while. Deleted rows stay in the topics. \
+        missed_changes(&format!(
+            "{names:.500}, as only inserts were published for a while. Deleted rows stay in the topics. \
              To accept that: {}",
             options.common.repair_request
-        )
+        ))
     }));
     warnings
 }
@@ -150,7 +163,7 @@ pub(crate) async fn of_rejected_updates(
     let warnings = rows.iter().filter_map(|row| {
         let (fault, name) = (faults.get(&row.text(0).parse().ok()?)?, row.text(1));
         Some(format!(
-            "{REJECTS_UPDATES} {} because of the publication {name}: {}",
+            "PostgreSQL rejects UPDATE and DELETE on {} because of the publication {name}: {}",
             fault.table,
             fault.describe(&name)
         ))
@@ -158,7 +171,7 @@ pub(crate) async fn of_rejected_updates(
     let mut warnings = Vec::from_iter(warnings.take(WARNINGS_MAX));
     if rows.len() > WARNINGS_MAX {
         warnings.push(format!(
-            "{REJECTS_UPDATES} {} more tables",
+            "PostgreSQL rejects UPDATE and DELETE on {} more tables",
             rows.len() - WARNINGS_MAX
         ));
     }
@@ -192,7 +205,7 @@ fn of_identities(
     publication: &Publication,
     tables: &[(u32, TableId)],
     faults: &BTreeMap<u32, IdentityFault>,
-) -> Vec<String> {
+) -> Vec<TaskWarning> {
     let name = &options.publication;
     let mut faulty = Vec::from_iter(
         tables
@@ -203,24 +216,27 @@ fn of_identities(
     let warning = |(id, table, fault): (&u32, &TableId, &IdentityFault)| {
         let addition = addition(name, &[table]);
         let table = table.plain();
-        let effect = if publication.inserts_only.contains(id) {
+        let fault_text = fault.describe(name);
+        if publication.inserts_only.contains(id) {
             match (options.captures_only_inserts(), fault.is_updated) {
-                (true, _) => return None,
-                (false, true) => format!("{LACKS_CHANGES} for {table}, of which only inserts are captured"),
-                (false, false) => format!("only inserts into {table} are captured"),
+                (true, _) => None,
+                (false, true) => Some(missed_changes(&format!(
+                    "{table}, of which only inserts are captured: {fault_text}"
+                ))),
+                (false, false) => {
+                    Some(format!("only inserts into {table} are captured: {fault_text}").into())
+                }
             }
-        } else if publication.tables.contains_key(id) {
-            return None;
-        } else if options.is_filtered || !options.common.filters.is_all() {
-            return Some(format!(
-                "{LACKS_CHANGES} for {table}, and inserts too: it is not published, as PostgreSQL would then reject UPDATE \
-                 and DELETE: {}. If the application only inserts into it, run {addition}",
-                fault.describe(name)
-            ));
+        } else if !publication.tables.contains_key(id)
+            && (options.is_filtered || !options.common.filters.is_all())
+        {
+            Some(missed_changes(&format!(
+                "{table}, and inserts too: it is not published, as PostgreSQL would then reject UPDATE \
+                 and DELETE: {fault_text}. If the application only inserts into it, run {addition}"
+            )))
         } else {
-            return None;
-        };
-        Some(format!("{effect}: {}", fault.describe(name)))
+            None
+        }
     };
     faulty
         .into_iter()

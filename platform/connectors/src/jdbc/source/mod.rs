@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{PollResult, Source, SourceOffsets, TaskPlan};
+use klamm_connect_runtime::connector::{PollResult, Source, SourceOffsets, TaskPlan, TaskWarning};
 use klamm_connect_runtime::invalid_text::{ReplacementCounter, has_keys_in_values};
 use klamm_connect_runtime::names::{ConfigFinding, NameRule, SupportLevel};
 use klamm_connect_runtime::pattern::{Regex, RegexList};
@@ -232,8 +232,8 @@ impl Source for JdbcSource {
         })
     }
 
-    fn warnings(&self) -> &[String] {
-        &self.warnings
+    fn warnings(&self) -> Vec<TaskWarning> {
+        self.warnings.iter().cloned().map(TaskWarning::from).collect()
     }
 
     async fn poll(&mut self) -> Result<PollResult, ConnectError> {

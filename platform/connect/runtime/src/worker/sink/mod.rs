@@ -54,7 +54,7 @@ use crate::names::{ConfigFinding, NameRule, SupportLevel};
 use crate::pattern::Regex;
 use crate::placeholder::PlaceholderHandling;
 use crate::settings::{RawConfig, Settings, items};
-use crate::stale_rows::DESTINATION_DIFFERS;
+use crate::task_warning::{DataWarning, TaskWarning};
 
 /// The other names that Kafka Connect takes for every sink.
 pub const NAMES: &[NameRule] = &[
@@ -146,7 +146,7 @@ struct SinkRunner<'a> {
     /// See [`Sink::status_warning`].
     sink_warning: Option<String>,
     /// The warnings in the task's status.
-    warnings: Vec<String>,
+    warnings: Vec<TaskWarning>,
     /// The `source.connector` of each topic with change events.
     capture_connectors: BTreeMap<Str, Str>,
     postponements: Postponements,
@@ -578,7 +578,7 @@ impl SinkRunner<'_> {
 
     /// Adds a warning about the destination, which outlasts the retries of the task.
     fn warn(&self, cause: &str) {
-        let warning = format!("{DESTINATION_DIFFERS}: {cause}");
+        let warning = format!("the destination may differ from its source: {cause}");
         let mut warnings = lock(&self.context.state.sink_warnings);
         if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
             warnings.push(warning);
@@ -606,12 +606,14 @@ impl SinkRunner<'_> {
                 .warning(&self.consumer.positions(), Instant::now()),
         };
         let lasting = lock(&self.context.state.sink_warnings).clone();
-        let warnings: Vec<String> = replacements
-            .into_iter()
-            .chain(self.sink_warning.clone())
-            .chain(lasting)
-            .chain(wait)
-            .collect();
+        let first = replacements.into_iter().chain(self.sink_warning.clone());
+        let mut warnings = Vec::from_iter(first.map(TaskWarning::from));
+        warnings.extend(
+            lasting
+                .into_iter()
+                .map(|text| DataWarning::StaleDestination.with_text(text)),
+        );
+        warnings.extend(wait.map(TaskWarning::from));
         if warnings != self.warnings {
             self.context.report_warnings(&warnings).await;
             self.warnings = warnings;

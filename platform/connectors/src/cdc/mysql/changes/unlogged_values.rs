@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use klamm_connect_runtime::topic_warnings::{LACKS_CHANGES, REWRITTEN_KEYS, REWRITTEN_VALUES};
+use klamm_connect_runtime::topic_warnings::{REWRITTEN_KEYS, REWRITTEN_VALUES};
 
 use super::super::definition::{Alteration, TableDefinition};
 use super::super::options::{MySqlOptions, originals};
@@ -132,11 +132,14 @@ impl ChangeProcessor {
                 self.notices
                     .push(common.naming.stale_rows(name, REWRITTEN_VALUES));
             }
-            return self.warn(format!(
-                "{LACKS_CHANGES} for {}: a migration may have changed the values of {column}. The table has no key, or the \
+            return Self::store_warning(
+                &mut self.position.notes.missed_changes,
+                format!(
+                    "{}: a migration may have changed the values of {column}. The table has no key, or the \
                  settings allow no snapshot of it",
-                name.plain()
-            ));
+                    name.plain()
+                ),
+            );
         }
         // A truncate event empties the copies of the table, so a change that is only possible gets none.
         let truncates = rekeyed.is_some() && !options.common.naming.skips("t");

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use klamm_connect_runtime::ConnectError;
-use klamm_connect_runtime::connector::{PendingWrite, PollResult, poll_bytes};
+use klamm_connect_runtime::connector::{PendingWrite, PollResult, TaskWarning, poll_bytes};
 use klamm_connect_runtime::data::{Record, structure_bytes};
 use klamm_connect_runtime::topic_warnings::skipped_truncation;
 use klamm_support::clock::unix_us;
@@ -73,7 +73,7 @@ pub(crate) struct ReplicationStream {
     /// The misnamed changes since the last check of the publication.
     strays: Vec<MisnamedChange>,
     /// The warnings from the last check of the publication.
-    warnings: Vec<String>,
+    warnings: Vec<TaskWarning>,
     /// The warning about the last truncation that was skipped.
     truncation: Option<String>,
     position: SourceOffset,
@@ -132,7 +132,7 @@ impl ReplicationStream {
         publication: &Publication,
         hidden: HiddenColumns,
         position: SourceOffset,
-        warnings: Vec<String>,
+        warnings: Vec<TaskWarning>,
     ) -> Result<ReplicationStream, ConnectError> {
         let sender_timeout = Duration::from_millis(server::sender_timeout_ms(&mut catalog).await?);
         let silence_max = FROZEN_AFTER.max(sender_timeout * 2 / 3);
@@ -225,9 +225,17 @@ impl ReplicationStream {
     }
 
     /// The warnings about the publication, truncations and repeated rows.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let own = self.warnings.iter().chain(&self.truncation).cloned();
-        own.chain(self.position.keyless.warning()).collect()
+    pub(crate) fn warnings(&self) -> Vec<TaskWarning> {
+        let plain = self
+            .truncation
+            .iter()
+            .cloned()
+            .chain(self.position.keyless.warning());
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(plain.map(TaskWarning::from))
+            .collect()
     }
 
     /// Whether it reads a whole table, and can take no signal until then.
@@ -302,7 +310,8 @@ impl ReplicationStream {
         polled.records.extend(Box::pin(followed).await?);
         polled.records.extend(check.notices);
         let warnings = warnings::find(options, &mut self.catalog, &found, &check.tables).await?;
-        self.warnings = warnings.all().chain(of_hidden).chain(check.obstacle).collect();
+        let plain = of_hidden.into_iter().chain(check.obstacle).map(TaskWarning::from);
+        self.warnings = warnings.all().chain(plain).collect();
         if progress != self.position.progress {
             // The snapshot must wait for the transactions that were open when its table was published.
             (self.position.progress, self.views) = (progress, ChunkViews::default());

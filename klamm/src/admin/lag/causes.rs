@@ -1,0 +1,227 @@
+//! Finds why a group is behind in each partition, from what its commit, its generation and the partition's last stable offset have
+//! done between two looks. Pure.
+
+use std::collections::BTreeMap;
+
+use klamm_monitoring::lag::LagCause;
+use klamm_protocol::Str;
+use klamm_protocol::ids::{TopicId, TopicPartition};
+
+use super::ages::GroupPartition;
+
+/// A commit stands once it has not moved for three of its usual pauses, within these bounds.
+const STANDING_MS_MIN: i64 = 15_000;
+const STANDING_MS_MAX: i64 = 5 * 60_000;
+const STANDING_PAUSES: i64 = 3;
+
+/// A consumer that moves and is less far behind than this keeps up.
+const KEEPING_UP_MS: i64 = 10_000;
+
+/// One rebalance, and one to return, are an ordinary restart.
+const REBALANCES_MIN: i32 = 3;
+
+/// The cause of the lag in one partition.
+#[derive(Clone, Debug)]
+pub(crate) struct PartitionCause {
+    pub topic_id: TopicId,
+    pub partition: TopicPartition,
+    pub cause: LagCause,
+}
+
+/// The known causes, by group.
+pub(crate) type GroupCauses = BTreeMap<Str, Vec<PartitionCause>>;
+
+/// The cause that explains most of a group's lag in a topic.
+pub(crate) fn main_cause<'a>(
+    causes: &'a GroupCauses,
+    group: &Str,
+    topic: &Str,
+) -> Option<&'a PartitionCause> {
+    let in_topic = causes.get(group)?.iter().filter(|one| one.partition.0 == *topic);
+    in_topic.min_by_key(|one| &one.cause)
+}
+
+/// What one look shows of a group in a partition where records wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BacklogState {
+    pub offset: i64,
+    /// The last stable offset, if an open transaction holds it back.
+    pub held_at: Option<i64>,
+    /// The age of the group's oldest record in the topic.
+    pub age_ms: Option<i64>,
+    pub generation: i32,
+    pub has_members: bool,
+    pub has_left_topic: bool,
+}
+
+/// What the earlier looks have shown.
+#[derive(Clone, Copy)]
+struct CommitHistory {
+    latest: BacklogState,
+    /// When this offset was first seen, and the generation then.
+    since_ms: i64,
+    first_generation: i32,
+    /// When this last stable offset was first seen.
+    held_since_ms: i64,
+    /// For how long the offset before this one has stood; `None` if it was never seen to move.
+    pause_ms: Option<i64>,
+    /// Whether it has moved while the group had no members: such clients choose their partitions themselves.
+    moves_without_members: bool,
+}
+
+impl CommitHistory {
+    fn begin(state: BacklogState, now_ms: i64) -> CommitHistory {
+        CommitHistory {
+            latest: state,
+            since_ms: now_ms,
+            first_generation: state.generation,
+            held_since_ms: now_ms,
+            pause_ms: None,
+            moves_without_members: false,
+        }
+    }
+
+    fn advance(&mut self, state: BacklogState, now_ms: i64) {
+        let before = std::mem::replace(&mut self.latest, state);
+        if state.held_at != before.held_at {
+            self.held_since_ms = now_ms;
+        }
+        if state.offset != before.offset {
+            self.pause_ms = Some(now_ms - self.since_ms);
+            self.since_ms = now_ms;
+            self.first_generation = state.generation;
+            self.moves_without_members = !state.has_members && state.generation == before.generation;
+        }
+    }
+
+    /// `None` while the group keeps up, or has not been watched for long enough.
+    fn cause(&self, now_ms: i64) -> Option<LagCause> {
+        let state = self.latest;
+        let usual_ms = (self.pause_ms.unwrap_or(0) * STANDING_PAUSES).clamp(STANDING_MS_MIN, STANDING_MS_MAX);
+        let stands = now_ms - self.since_ms >= usual_ms;
+        let moves = self.pause_ms.is_some() && !stands;
+        if !(state.has_members || moves && self.moves_without_members) {
+            return Some(LagCause::NoMembers);
+        }
+        if state.has_left_topic {
+            return Some(LagCause::NotSubscribed);
+        }
+        if moves && state.age_ms.is_none_or(|age_ms| age_ms < KEEPING_UP_MS) {
+            return None;
+        }
+        // A commit may lie before a marker. It may also lie before aborted records, which shows only in that both stand still.
+        let both_stand = stands && now_ms - self.held_since_ms >= STANDING_MS_MIN;
+        if let Some(offset) = state
+            .held_at
+            .filter(|held| state.offset <= *held && (*held <= state.offset + 1 || both_stand))
+        {
+            return Some(LagCause::OpenTransaction {
+                offset,
+                transactional_id: None,
+            });
+        }
+        match state.generation.saturating_sub(self.first_generation) {
+            count @ REBALANCES_MIN.. => Some(LagCause::Rebalances { count }),
+            _ if stands => Some(LagCause::StuckAtOffset { offset: state.offset }),
+            _ => moves.then_some(LagCause::Slow),
+        }
+    }
+}
+
+/// The histories of the partitions in which records wait.
+#[derive(Default)]
+pub(crate) struct CauseWatch(BTreeMap<GroupPartition, CommitHistory>);
+
+impl CauseWatch {
+    /// Forgets the partitions in which nothing waits any more.
+    pub(crate) fn retain(&mut self, is_behind: impl Fn(&GroupPartition) -> bool) {
+        self.0.retain(|key, _| is_behind(key));
+    }
+
+    /// Takes a look at a partition, and returns the cause of its lag.
+    pub(crate) fn observe(
+        &mut self,
+        key: &GroupPartition,
+        state: BacklogState,
+        now_ms: i64,
+    ) -> Option<LagCause> {
+        let history = self
+            .0
+            .entry(key.clone())
+            .or_insert(CommitHistory::begin(state, now_ms));
+        history.advance(state, now_ms);
+        history.cause(now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The cause after looks that are ten seconds apart, each with an offset and a generation.
+    fn cause_after(looks: &[(i64, i32)], change: impl Fn(&mut BacklogState)) -> Option<&'static str> {
+        let key = GroupPartition {
+            group: "g".into(),
+            topic_id: TopicId::default(),
+            partition: 0,
+        };
+        let mut watch = CauseWatch::default();
+        let mut cause = None;
+        for (number, &(offset, generation)) in (0..).zip(looks) {
+            let mut state = BacklogState {
+                offset,
+                generation,
+                age_ms: Some(600_000),
+                has_members: true,
+                ..BacklogState::default()
+            };
+            change(&mut state);
+            cause = watch.observe(&key, state, number * 10_000);
+        }
+        cause.as_ref().map(LagCause::name)
+    }
+
+    #[test]
+    fn a_commit_is_slow_stuck_or_lost_in_rebalances_by_its_history() {
+        for (looks, expected) in [
+            (&[(5, 1)][..], None),
+            (&[(5, 1), (6, 1)], Some("slow")),
+            (&[(5, 1), (5, 1), (5, 1)], Some("stuck_at_offset")),
+            (&[(5, 1), (5, 2), (5, 4)], Some("rebalances")),
+            (&[(5, 1), (6, 5), (7, 9)], Some("slow")),
+            // It commits every 30 seconds.
+            (&[(5, 1), (5, 1), (5, 1), (6, 1), (6, 1), (6, 1)], Some("slow")),
+        ] {
+            assert_eq!(cause_after(looks, |_| {}), expected, "{looks:?}");
+        }
+        assert_eq!(
+            cause_after(&[(5, 1), (6, 1)], |state| state.age_ms = Some(50)),
+            None
+        );
+    }
+
+    #[test]
+    fn an_open_transaction_is_the_cause_only_for_a_commit_that_waits_before_it() {
+        for (looks, expected) in [
+            (&[(100, 1)][..], Some("open_transaction")),
+            (&[(99, 1)], Some("open_transaction")),
+            (&[(5, 1), (6, 1)], Some("slow")),
+            (&[(5, 1), (5, 1), (5, 1)], Some("open_transaction")),
+            (&[(101, 1), (101, 1), (101, 1)], Some("stuck_at_offset")),
+        ] {
+            assert_eq!(
+                cause_after(looks, |state| state.held_at = Some(100)),
+                expected,
+                "{looks:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_group_without_members_is_stopped_unless_its_clients_commit_without_joining() {
+        let without_members = |looks| cause_after(looks, |state| state.has_members = false);
+        assert_eq!(without_members(&[(5, 1)]), Some("no_members"));
+        assert_eq!(without_members(&[(5, 1), (6, 3)]), Some("no_members"));
+        assert_eq!(without_members(&[(5, 0), (6, 0)]), Some("slow"));
+    }
+}
