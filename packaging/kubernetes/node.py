@@ -121,6 +121,15 @@ class Client:
             raise
         return done.stdout
 
+    def overview(self):
+        """What `klamm cluster` shows. It fails beside a problem, such as a replica that catches up."""
+        try:
+            return json.loads(self("cluster", "--format", "json"))
+        except subprocess.CalledProcessError as error:
+            if not error.stdout:
+                raise
+            return json.loads(error.stdout)
+
 
 class Cluster:
     """The API server, and what runs pods."""

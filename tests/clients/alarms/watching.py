@@ -78,7 +78,8 @@ class Watched:
         eventually(lambda: words in doctor(), f"{name} from the doctor")
         with self.prometheus() as firing:
             alert = eventually(lambda: firing().get(name), f"the alert {name}")
-        assert alert["advice"] == problem["advice"]
+        # The alert does not change with the cause of a lag, since that would start its waiting time again.
+        assert "klamm group lag" in alert["advice"] if "cause" in problem else alert["advice"] == problem["advice"]
 
     def clears(self, name):
         eventually(lambda: not self.problem(name), f"the end of {name}")

@@ -1,5 +1,6 @@
 """What the tests of a cluster ask its nodes: through an admin client of librdkafka, their admin ports, and Kafka's tools."""
 
+import json
 import os
 import signal
 import subprocess
@@ -23,6 +24,13 @@ def tool(cluster, name, *arguments):
     ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
+
+
+def overview(bootstrap):
+    """What `klamm cluster` shows, whatever problems it reports. It is empty while a node that the command asks does not answer."""
+    command = [brokers.klamm_binary(), "cluster", "--bootstrap", bootstrap, "--format", "json"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return {} if "not seen" in ended.stderr else json.loads(ended.stdout or "{}")
 
 
 def is_running(node):

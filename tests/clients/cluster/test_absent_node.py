@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import Cluster, agree
+from nodes import Cluster, agree, overview
 
 import broker as brokers
 from client import eventually
@@ -77,8 +77,7 @@ def test_a_broker_that_goes_on_as_a_controller_is_removed_and_keeps_its_vote(clu
     assert "is still a voter" in removed.stderr
 
     def members():
-        shown = klamm(first, "cluster --format json")
-        told = json.loads(shown.stdout) if shown.returncode == 0 else {"brokers": [], "voters": []}
+        told = overview(first.bootstrap) or {"brokers": [], "voters": []}
         return [one["broker"] for one in told["brokers"]], sorted(one["voter"] for one in told["voters"])
 
     eventually(lambda: members() == ([1, 2], [1, 2, 3]), "two brokers and three voters", 60)

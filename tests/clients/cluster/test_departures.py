@@ -95,8 +95,8 @@ def test_controllers_are_watched_protected_and_found_after_all_were_replaced():
         refused = nodes.klamm(f"cluster remove-voter {follower}")
         assert refused.returncode == 1 and f"could lose its majority: voter {dead} is down" in refused.stderr, refused
         nodes.succeeds(f"cluster remove-voter {follower} --force")
-        without_quorum = eventually(lambda: (ended := nodes.klamm("cluster")).returncode and ended, "the end of the quorum", 120)
-        assert "not seen: the " in without_quorum.stderr and "broker 1" not in without_quorum.stderr
+        without_quorum = eventually(lambda: "not seen: the " in (ended := nodes.klamm("cluster")).stderr and ended, "the end of the quorum", 120)
+        assert without_quorum.returncode == 1 and "broker 1" not in without_quorum.stderr
         assert str(nodes.all[1].log_dir) in without_quorum.stdout
 
 

@@ -1,6 +1,5 @@
 """A cluster changes its shape under a producer: it grows from one node, gets and loses brokers, and is upgraded."""
 
-import json
 import os
 import re
 import signal
@@ -15,7 +14,7 @@ from confluent import Client
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from credentials import Authority
-from nodes import Cluster, agree
+from nodes import Cluster, agree, overview
 from numbered import Writer, audit
 
 pytestmark = pytest.mark.skipif(
@@ -60,8 +59,7 @@ def klamm(node, words, status=0):
 
 def shown(node, table):
     """A table of `klamm cluster`; empty while a broker that it asks does not answer."""
-    ended = klamm(node, "cluster --format json", status=None)
-    return json.loads(ended.stdout)[table] if ended.returncode == 0 else []
+    return overview(node.bootstrap).get(table, [])
 
 
 def replicas(node):

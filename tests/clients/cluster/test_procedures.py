@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
-from nodes import Admin
+from nodes import Admin, overview
 from test_backup import ALONE, klamm, read
 from test_restore import overrides
 
@@ -106,7 +106,7 @@ class Operator:
 
         eventually(lambda: is_whole() and all(map(is_in_sync, self.nodes.values())), "all replicas in sync", 120)
         if len(self.nodes) > 1:
-            eventually(lambda: len(json.loads(self.run("cluster", "--format", "json"))["voters"]) == 3, "three voters", 120)
+            eventually(lambda: len(overview(self.bootstrap).get("voters", [])) == 3, "three voters", 120)
 
     def form(self) -> None:
         size = self.dice.choice([1, 3])

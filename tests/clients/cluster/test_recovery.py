@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import Cluster
+from nodes import Cluster, overview
 from numbered import read_all
 
 from client import eventually
@@ -76,7 +76,7 @@ def test_a_folder_behind_a_link_is_served_and_waited_for_and_deleted_with_its_to
 
     node.start()
     assert write(cluster, "other", [RECORDS]) == [RECORDS]
-    klamm(cluster, "cluster")
+    eventually(lambda: overview(cluster.bootstrap), "the overview of the cluster")
     eventually(lambda: "whose target is missing" in node.said_since_start(), "the missing target in the log")
     node.stop()
     unmounted.rename(larger)
@@ -100,7 +100,7 @@ def test_a_link_that_cannot_be_followed_costs_only_its_partition(start):
     link.symlink_to(link)
 
     node.start()
-    klamm(cluster, "cluster")
+    eventually(lambda: overview(cluster.bootstrap), "the overview of the cluster")
     eventually(lambda: "the log cannot be opened" in node.said_since_start(), "the error in the log")
     assert read_all(cluster.bootstrap, "other", 1) == ALL
     eventually(lambda: "KlammPartitionsOutOfService" in health(cluster, 1), "the problem in /health")

@@ -1,7 +1,6 @@
 """Accidents of operators: other addresses, a lost majority, and backups of different times."""
 
 import contextlib
-import json
 import os
 import shutil
 import subprocess
@@ -9,7 +8,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster, needs_kafka, tool
+from nodes import Cluster, needs_kafka, overview, tool
 from numbered import read_all
 
 import broker as brokers
@@ -56,11 +55,7 @@ def holds(cluster, numbers):
 
 
 def wait_for_voters(node):
-    def voters():
-        shown = klamm(node, "cluster --format json")
-        return json.loads(shown.stdout)["voters"] if shown.returncode == 0 else []
-
-    eventually(lambda: len(voters()) == 3, "three voters", 120)
+    eventually(lambda: len(overview(node.bootstrap).get("voters", [])) == 3, "three voters", 120)
 
 
 def create_once_it_is_possible(node, topic):

@@ -14,7 +14,7 @@ from contextlib import suppress
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import ConfigResource, NewTopic
-from nodes import Admin
+from nodes import Admin, overview
 from test_backup import ALONE, klamm, read
 from test_tier import S3, Directory, Served
 
@@ -253,7 +253,12 @@ def test_a_node_that_starts_late_restores_the_partitions_that_only_it_has(sites,
     monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--backup', cluster_id, '--new-ticket')}")
     late, *others = three(site, **site.store.settings, **{"klamm.storage.backup": "true"})
     bootstrap = start_all(site, others)[0].bootstrap
-    eventually(lambda: "partition 0 of t: it is left out" in klamm("storage", "--bootstrap", bootstrap), "a backup without it", 120)
+
+    def lacks_it():
+        shown = subprocess.run([klamm_binary(), "storage", "--bootstrap", bootstrap], capture_output=True, text=True, timeout=120, check=False)
+        return "partition 0 of t: it is left out" in shown.stdout and shown.returncode == 1 and "KlammBackupFailing" in shown.stderr
+
+    eventually(lacks_it, "a backup without it", 120)
     assert read(site.start(**late).bootstrap, "t") == numbered(range(3))
 
 
@@ -270,7 +275,7 @@ def test_a_restored_broker_grows_with_nodes_that_have_elected_a_leader_before_it
         logs = [own["log.dirs"] / "klamm-metadata" for own in others]
         eventually(lambda: all(any(file.stat().st_size for file in log.glob("*.log")) for log in logs), "their first entry")
         nodes = [site.start(**first, **{"klamm.cluster.grow": "true"}), *starting.result()]
-    voters = lambda: json.loads(klamm("cluster", "--format", "json", "--bootstrap", nodes[0].bootstrap))["voters"]
+    voters = lambda: overview(nodes[0].bootstrap).get("voters", [])
     eventually(lambda: len(voters()) == 3, "three voters")
     for node in nodes:
         eventually(lambda node=node: "t" in Admin([node]).list_topics().topics, "the restored topic")

@@ -1,6 +1,5 @@
 """Changes of the voters: a node whose disk is lost, and nodes that are added."""
 
-import json
 import os
 import shutil
 import subprocess
@@ -10,7 +9,7 @@ import broker as brokers
 import pytest
 from client import eventually
 from confluent_kafka.admin import NewTopic
-from nodes import Admin, Cluster, needs_kafka
+from nodes import Admin, Cluster, needs_kafka, overview
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -19,9 +18,7 @@ pytestmark = pytest.mark.skipif(
 
 def voters_of(node):
     """None are known while a broker that `klamm cluster` asks does not answer."""
-    command = [brokers.klamm_binary(), "cluster", "--bootstrap", node.bootstrap, "--format", "json"]
-    ended = subprocess.run(command, stdout=subprocess.PIPE, timeout=120)
-    return sorted(voter["voter"] for voter in json.loads(ended.stdout)["voters"]) if ended.returncode == 0 else []
+    return sorted(voter["voter"] for voter in overview(node.bootstrap).get("voters", []))
 
 
 def may_stop(cluster, node):

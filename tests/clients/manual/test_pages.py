@@ -327,7 +327,7 @@ def change_controllers(reader):
 
     def wait_for_voters(*expected):
         states = "print([each[\"voter\"] for each in json.load(sys.stdin)[\"voters\"] if each[\"state\"] == \"up\"])"
-        reader.wait(f"klamm cluster --format json | python -c 'import json, sys; {states}'", str(list(expected)))
+        reader.wait(f"(klamm cluster --format json || true) | python -c 'import json, sys; {states}'", str(list(expected)))
 
     reader.run("five=")
     start = reader.take("--node 4")
@@ -363,7 +363,8 @@ def change_controllers(reader):
 def test_clusters(reader):
     first = reader.take("--node 1")
     nodes = three_nodes(reader, first, lambda node: first.replace("--node 1", f"--node {node}"))
-    reader.through("klamm cluster")
+    reader.through("topic describe events")
+    reader.wait(reader.take("klamm cluster"))
     reader.run("klamm.balance.enable")
     # tests/clients/cluster has Kafka's tools.
     reader.take("kafka-metadata-quorum")
@@ -407,7 +408,8 @@ def test_maintenance(reader):
     three_nodes(reader, first, lambda node: first.replace("--node 1", f"--node {node}"))
     for port in (9092, 9192, 9292):
         reader.wait("klamm cluster", f"localhost:{port}")
-    reader.through("klamm cluster")
+    reader.through("topic create events")
+    reader.wait(reader.take("klamm cluster"))
     fourth = reader.start("node.id=4")
     reader.wait("klamm cluster", "localhost:9392")
     # Each is refused while a broker still catches up, and does the rest when it is repeated.

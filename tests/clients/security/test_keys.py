@@ -157,7 +157,9 @@ def test_a_providers_key_is_renewed_and_a_refusal_is_a_problem(broker):
 def test_an_http_port_reports_its_keys_and_names_a_rejected_certificate(broker):
     address, request = https.url(broker, "registry", "https").split("://")[1], b"GET / HTTP/1.0\r\n\r\n"
     before = certificate_in(broker.folder / "http.pem")
-    assert "schema registry ends in 0 days" in problems(broker, "KlammCertificateEnds")
+    # It was issued for a day, and is fresh.
+    assert not problems(broker, "KlammCertificateEnds")
+    assert 'klamm_certificate_end_timestamp_seconds{listener="schema registry"}' in User(broker, OPS).ask("admin", "GET", "/metrics")[1]
     (broker.folder / "http.pem").write_text("no key")
     eventually(lambda: "http.pem" in problems(broker, "KlammCertificateRefused"), "the refusal is a problem")
     assert (served(address, broker.eve, request), served(address, broker.alice, request)) == (None, before)
