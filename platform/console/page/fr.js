@@ -278,8 +278,6 @@ export default {
   "See its log for the cause.": "Ses logs donnent la raison.",
   "Under min ISR: {0}": "Sous l’ISR minimal : {0}",
   "Writes with acks=all fail until min.insync.replicas is met.": "Elles refusent les producteurs avec acks=all tant que min.insync.replicas n’est pas atteint.",
-  "Broker {0} is low on disk space in {1}.": "Il reste peu de place au broker {0} dans {1}.",
-  "Delete topics, shorten their retention.ms, or enlarge the disk.": "Supprimez des topics, réduisez leur retention.ms ou agrandissez le disque.",
   "Under-replicated: {0}": "Réplication insuffisante : {0}",
   "Replication factor 1: {0}": "Facteur de réplication de 1 : {0}",
   "These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor {0}” adds replicas.": "Un tel topic s’arrête avec son broker, et perd ses messages avec un seul disque. « klamm cluster balance --replication-factor {0} » ajoute des réplicas.",

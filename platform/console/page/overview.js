@@ -89,7 +89,6 @@ async function problems(cluster, brokers, { problems: told, silenced = [], notes
   add(["KlammPartitionsWithoutLeader"], "bad", partitions("without_leader", (all) => t`Offline (no leader): ${all}`), t`Clients cannot produce to them or consume from them until a broker with a replica is back.`, replicas);
   add(["KlammLogDirFailed"], "bad", disks((dir) => dir.problem, (id, path) => t`Broker ${id} cannot use ${path}.`), t`See its log for the cause.`, DETAILS.KlammLogDirFull);
   add(["KlammUnderMinIsr"], "bad", partitions("under_min_isr", (all) => t`Under min ISR: ${cluster.trouble.knows_min_isr ? all : t`at least ${all}`}`), t`Writes with acks=all fail until min.insync.replicas is met.`, replicas);
-  add(["KlammLogDirNearlyFull"], "warn", disks((dir) => dir.bytes > 0 && dir.free_bytes < dir.bytes / 20, (id, path) => t`Broker ${id} is low on disk space in ${path}.`), t`Delete topics, shorten their retention.ms, or enlarge the disk.`, DETAILS.KlammLogDirFull);
   add(["KlammUnderReplicated"], "warn", partitions("behind", (all) => t`Under-replicated: ${all}`), t`Followers catch up automatically once their brokers are running.`, replicas);
   const reached = (nodes ?? []).filter(({ error }) => !error).map(({ id }) => id);
   const unasked = brokers.filter((one) => !one.is_gone && !one.is_silent && !reached.includes(one.id)).map(({ id }) => id);
@@ -104,7 +103,9 @@ async function problems(cluster, brokers, { problems: told, silenced = [], notes
     }
   }
   const isWell = !found.length && !lost.length;
-  add(["KlammSingleReplica"], "warn", single.count ? [t`Replication factor 1: ${names}`] : [], t`These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor ${Math.min(3, brokers.length)}” adds replicas.`);
+  // The nodes leave out the topics that are about to get more replicas.
+  const isSingle = single.count > 0 && (unasked.length > 0 || told.some((one) => one.name === "KlammSingleReplica"));
+  add(["KlammSingleReplica"], "warn", isSingle ? [t`Replication factor 1: ${names}`] : [], t`These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor ${Math.min(3, brokers.length)}” adds replicas.`);
   return [
     isWell && h("p.well", t`All partitions are online, and all replicas are in sync.`),
     found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", withManualLinks(problem))), h("p", advice))),

@@ -51,7 +51,7 @@ def test_the_overview_names_a_killed_broker_and_keeps_the_figures_of_the_cluster
         shows(figure(page, "Total consumer lag"), "1,200")
         shows(busiest, "events", "300")
         # The disk of this machine may be nearly full.
-        assert [text for text in problems.all_text_contents() if "low on disk space" not in text] == list(wrong)
+        assert [text for text in problems.all_text_contents() if "MiB left" not in text] == list(wrong)
 
     until(page, lambda: is_shown("3", "Replication factor 1: alone"))
     expect(page.get_by_text("were not reached at their admin ports: 2, 3.")).to_be_visible()

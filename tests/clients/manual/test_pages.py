@@ -455,7 +455,7 @@ def test_quotas_and_the_first_settings_of_other_pages(reader):
         + settings("operate/tier.md", "klamm.storage.url").replace("s3://my-bucket/klamm", f"file://{reader.folder}/bucket")
     )
     reader.serve("klamm broker.properties")
-    assert "127.0.0.7:9092" in reader.do("klamm cluster")
+    reader.wait("klamm cluster", "127.0.0.7:9092")
     reader.do("klamm topic create orders --partitions 2")
     assert "remote.storage.enable" in reader.do(inline("operate/tier.md", "topic alter") + " && klamm config get --topic orders")
     reader.wait("ls -d disk1/klamm/orders-* disk2/klamm/orders-*")
