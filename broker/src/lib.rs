@@ -39,7 +39,6 @@ mod state_memory;
 mod telemetry;
 mod waiting;
 
-pub use api::health::HealthQuery;
 pub use base::ids::{
     CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId, ShardId, Sharding,
 };
@@ -47,6 +46,7 @@ pub use client_quota::ThrottleStats;
 pub use control_plane::startup::StartError;
 pub use control_plane::{ControlPlane, Shard, ShardGuard, StateMachines};
 pub use event::{Effect, Event, FromQuorum, ProduceStage, ToQuorum};
+pub use job::health::HealthQuery;
 pub use job::{Job, JobDone};
 pub use metadata::departure::cluster_state;
 pub use quorum::Quorum;

@@ -191,7 +191,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ with $labels.instance }}{{ . }}: {{ end }}{{ with $labels.subject }}{{ . }}: {{ end }}Producers wait for a busy disk for over a second on average."
+          summary: "{{ with $labels.instance }}{{ . }}: {{ end }}{{ with $labels.subject }}{{ . }}: {{ end }}Producers wait for a busy disk for over 300 ms on average."
           advice: "Give the broker a faster volume, write to fewer partitions at a time, or let producers batch (linger.ms). With a second replica, a write waits for no sync."
 
       - alert: KlammSyncsBehind

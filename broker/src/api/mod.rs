@@ -28,7 +28,6 @@ pub(crate) mod elect_leaders;
 pub(crate) mod fetch;
 pub(crate) mod find_coordinator;
 pub(crate) mod forward;
-pub(crate) mod health;
 pub(crate) mod leader_hints;
 pub(crate) mod list_config_resources;
 pub(crate) mod list_offsets;

@@ -7,7 +7,6 @@ use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
-use crate::api::health::HealthQuery;
 use crate::api::liveness::BrokerLiveness;
 use crate::api::next::NextAction;
 use crate::api::{
@@ -30,6 +29,7 @@ use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
 use crate::event::{Effect, Event, ToQuorum};
 use crate::gate::{self, Authorization, PendingAudit, ResponseFilter, quota};
 use crate::job::Job;
+use crate::job::health::HealthQuery;
 use crate::metadata::brokers::BrokerList;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::{CloseReason, RequestId, backup};

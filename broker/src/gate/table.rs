@@ -20,8 +20,8 @@ use klamm_security::acl::{CLUSTER, ResourceType};
 use super::authorization::{Authorization, DeniedEntries, ResponseFilter};
 use super::request_context::{OPERATIONS_OMITTED, RequestContext, message};
 use super::{cluster, groups, settings, share, streams, topics, transactions};
-use crate::api::health::HealthQuery;
 use crate::codec::{Request, Response};
+use crate::job::health::HealthQuery;
 
 /// Turns the rows into a `match`, so a missing one does not compile. Ordinary arms may come first.
 macro_rules! table {

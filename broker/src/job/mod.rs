@@ -7,6 +7,7 @@ pub(crate) mod convert;
 pub(crate) mod damage;
 pub(crate) mod dead_letters;
 mod delivery_time;
+pub(crate) mod health;
 pub(crate) mod labels;
 pub(crate) mod moves;
 mod open;
@@ -27,6 +28,7 @@ pub(crate) use checkpoints::{CheckpointEntry, LogName, WriteCheckpoints, topic_t
 use convert::{Converted, LegacyRead};
 use damage::{DamageDone, DamageJob};
 use dead_letters::{DeadLettersDone, WriteDeadLetters};
+use health::HealthQuery;
 use klamm_protocol::{ErrorCode, Records, Str};
 use klamm_storage::log_dir::losses::LossNote;
 use klamm_storage::log_dir::run::BrokerRun;
@@ -45,7 +47,6 @@ use report::{ReadReport, ReportDone};
 use schemas::SchemaUse;
 use tier::{TierDone, TierJob};
 
-use crate::api::health::HealthQuery;
 use crate::base::ids::Waiter;
 use crate::codec::Response;
 use crate::connection::fetch_budget::FileBudget;

@@ -10,7 +10,7 @@ fn meaning(definition: &ProblemDefinition) -> String {
     let threshold = match definition.threshold {
         Threshold::None => String::new(),
         Threshold::Percent(percent) => format!("{percent} %"),
-        Threshold::Seconds(1) => "a second".to_owned(),
+        Threshold::Millis(millis) => format!("{millis} ms"),
         Threshold::Seconds(seconds @ ..120) => format!("{seconds} seconds"),
         Threshold::Seconds(seconds @ ..86_400) => format!("{} minutes", seconds / 60),
         Threshold::Seconds(seconds) => format!("{} days", seconds / 86_400),

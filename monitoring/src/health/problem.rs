@@ -53,6 +53,7 @@ pub enum ProblemArea {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Threshold {
     None,
+    Millis(i64),
     Seconds(i64),
     Percent(u64),
 }
@@ -129,6 +130,7 @@ impl Problem {
     /// If its threshold is no time.
     pub const fn limit_ms(self) -> i64 {
         match self.definition().threshold {
+            Threshold::Millis(millis) => millis,
             Threshold::Seconds(seconds) => seconds * 1_000,
             _ => panic!("the problem's threshold is a time"),
         }
@@ -217,7 +219,7 @@ problems! {
     LogDirStalled: Critical, Node, Cluster, None, 1,
         "A disk finishes no write or sync.",
         "Its partitions have gone to other brokers where enough replicas are in sync. Look at the volume and at dmesg; the broker rejoins by itself when the disk works again.";
-    DiskSaturated: Warning, Node, Other, Seconds(1), 2,
+    DiskSaturated: Warning, Node, Other, Millis(300), 2,
         "Producers wait for a busy disk for over {} on average.",
         "Give the broker a faster volume, write to fewer partitions at a time, or let producers batch (linger.ms). With a second replica, a write waits for no sync.";
     SyncsBehind: Warning, Node, Other, Seconds(60), 1,

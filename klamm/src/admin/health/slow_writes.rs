@@ -9,6 +9,9 @@ use klamm_monitoring::health::{Findings, Problem};
 /// The figures are compared with the latest sample that is at least this old.
 const WINDOW_MS: i64 = 10_000;
 
+/// Fewer requests than these may all have waited for one slow sync.
+const REQUESTS_MIN: u64 = 10;
+
 /// The least time between two samples.
 const SAMPLE_MS: i64 = 1_000;
 
@@ -74,9 +77,9 @@ impl WriteWatch {
         }
         let before = &self.0[0];
         let window_us = now.at_ms.abs_diff(before.at_ms) * 1_000;
-        let mean_wait_ms = now.wait_us.saturating_sub(before.wait_us)
-            / now.requests.saturating_sub(before.requests).max(1)
-            / 1_000;
+        let requests = now.requests.saturating_sub(before.requests);
+        let mean_wait_ms = now.wait_us.saturating_sub(before.wait_us) / requests.max(1) / 1_000;
+        let is_lasting = requests >= REQUESTS_MIN && now.at_ms - before.at_ms >= WINDOW_MS;
         let is_busy = |at: usize| {
             now.sync_us[at].saturating_sub(before.sync_us.get(at).copied().unwrap_or(0)) * BUSY_PARTS
                 > window_us
@@ -90,7 +93,7 @@ impl WriteWatch {
         {
             self.0.push_back(now);
         }
-        (mean_wait_ms > Problem::DiskSaturated.limit_ms().unsigned_abs())
+        (is_lasting && mean_wait_ms > Problem::DiskSaturated.limit_ms().unsigned_abs())
             .then_some(SlowWrites { mean_wait_ms, dirs })
     }
 }
