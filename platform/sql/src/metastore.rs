@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Catalog, DataSource, PROCESSING_LOG_TOPIC, WindowKind};
-use crate::engine::CacheMerging;
+use crate::engine::{CacheMerging, Topology};
 use crate::expression::resolve_type;
 use crate::guards;
 use crate::language::{CreateAsSelect, CreateSource, Query, QueryControl, SourceKind, Statement, quoted};
@@ -100,12 +100,21 @@ impl CommandFacts {
     }
 }
 
+/// What a terminated query has written, which decides the order of a key's records in its topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FormerResult {
+    Table,
+    Stream,
+    /// Several tasks have given its rows other keys.
+    RekeyedStream,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Metastore {
     pub catalog: Catalog,
     pub queries: BTreeMap<String, PersistentQuery>,
     /// The topics that terminated queries have written. They may still have the records of several tasks mixed.
-    pub former_results: BTreeSet<String>,
+    pub former_results: BTreeMap<String, FormerResult>,
     /// The result topics that the times of a TIMESTAMP column reach, or have reached through a terminated query. Their
     /// records may be far older than the records that they stem from.
     pub backdated_results: BTreeSet<String>,
@@ -512,7 +521,15 @@ impl Metastore {
     /// tasks have mixed there.
     fn terminate(&mut self, id: &str) -> Option<PersistentQuery> {
         let query = self.stop(id)?;
-        self.former_results.insert(query.sink.topic.clone());
+        let rekeys = Topology::new(&query.plan.root).traits(None).rekeys;
+        let result = match query.plan.kind {
+            SourceKind::Table => FormerResult::Table,
+            SourceKind::Stream if rekeys && query.facts.result_partitions != Some(1) => {
+                FormerResult::RekeyedStream
+            }
+            SourceKind::Stream => FormerResult::Stream,
+        };
+        self.former_results.insert(query.sink.topic.clone(), result);
         Some(query)
     }
 

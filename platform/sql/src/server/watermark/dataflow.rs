@@ -8,7 +8,7 @@ use klamm_protocol::Str;
 use super::order_plan::{InputOrder, InputPlan, OrderPlan, TimeRole, UpstreamStage, VersionOrder};
 use super::stage::{Stage, StageInput};
 use crate::engine::PartTraits;
-use crate::metastore::Metastore;
+use crate::metastore::{FormerResult, Metastore};
 use crate::server::names::group_id;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) struct Dataflow {
     /// The query's own stages come first, in the order of their parts.
     stages: Vec<Stage>,
     /// The topics that terminated queries have written.
-    former_results: BTreeSet<Str>,
+    former_results: BTreeMap<Str, FormerResult>,
     /// See [`OrderPlan::feeds_lookup`].
     feeds_lookup: bool,
 }
@@ -28,7 +28,7 @@ impl Dataflow {
     /// Finds all queries whose results reach these stages.
     pub(crate) fn new(own: &[Stage], metastore: &Metastore) -> Dataflow {
         let mut stages = own.to_vec();
-        let mut former_results = BTreeSet::new();
+        let mut former_results = BTreeMap::new();
         let mut groups: BTreeSet<Str> = own.iter().map(|stage| stage.group.clone()).collect();
         let mut next = 0;
         while let Some(stage) = stages.get(next) {
@@ -38,8 +38,8 @@ impl Dataflow {
                         stages.extend(Stage::of_query(query));
                     }
                 }
-                if metastore.former_results.contains(topic.as_str()) {
-                    former_results.insert(topic);
+                if let Some(result) = metastore.former_results.get(topic.as_str()) {
+                    former_results.insert(topic, *result);
                 }
             }
             next += 1;
@@ -242,7 +242,7 @@ impl Dataflow {
         let traits = combined(stages.clone());
         let earlier = stages.flat_map(|stage| &stage.inputs);
         let has_one_writer = |input: &StageInput| {
-            self.writers(input).count() <= 1 && !self.former_results.contains(&input.topic)
+            self.writers(input).count() <= 1 && !self.former_results.contains_key(&input.topic)
         };
         let is_chain = !traits.delays_rows && earlier.clone().chain([input]).all(has_one_writer);
         let has_one_task = earlier
@@ -250,9 +250,10 @@ impl Dataflow {
             .all(|input| partitions.get(&input.topic).is_none_or(|count| *count == 1));
         let has_key_order = input.is_stream && !query.joins && !traits.rekeys && !traits.joins_streams;
         let is_stream_result = self.writers(input).all(|at| self.stages[at].writes_stream);
+        let was_rekeyed = self.former_results.get(&input.topic) == Some(&FormerResult::RekeyedStream);
         if is_chain && (has_one_task || has_key_order) {
             InputOrder::Offsets
-        } else if is_stream_result && traits.rekeys && !has_one_task {
+        } else if is_stream_result && (traits.rekeys && !has_one_task || was_rekeyed) {
             InputOrder::Rekeyed
         } else {
             InputOrder::Mixed
@@ -292,7 +293,7 @@ impl Dataflow {
     fn has_split_keys(&self, input: &StageInput, query: PartTraits, partitions: &PartitionCounts) -> bool {
         let mut writers = self.writers(input).peekable();
         if writers.peek().is_none() {
-            return !self.is_derived(input);
+            return self.former_results.get(&input.topic) != Some(&FormerResult::Table);
         }
         writers.any(|at| self.stages[at].writes_stream)
             && self.order_of(input, query, partitions) != InputOrder::Offsets
@@ -337,7 +338,7 @@ impl Dataflow {
     }
 
     fn is_derived(&self, input: &StageInput) -> bool {
-        self.writers(input).next().is_some() || self.former_results.contains(&input.topic)
+        self.writers(input).next().is_some() || self.former_results.contains_key(&input.topic)
     }
 }
 

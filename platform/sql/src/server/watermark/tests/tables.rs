@@ -79,7 +79,11 @@ fn the_latest_row_of_a_key_is_that_of_the_latest_time() {
              CREATE TABLE declared (k BIGINT PRIMARY KEY, id BIGINT) WITH (KAFKA_TOPIC='{topic}', FORMAT='JSON');
              CREATE TABLE copy AS SELECT * FROM declared;"
         );
-        let cluster = scenario.run(&statements, "", &mut rng);
+        let mut cluster = scenario.run(&statements, "", &mut rng);
+        assert_settled(&cluster, &["R", "COPY"]);
+        if rng.below(2) == 0 {
+            cluster.run("TERMINATE ALL;");
+        }
         let [group_of, key_of] = [group, key].map(|name| match name {
             "k" => (|upload| upload.k) as fn(&Upload) -> i64,
             _ => |upload: &Upload| upload.g,
@@ -103,7 +107,6 @@ fn the_latest_row_of_a_key_is_that_of_the_latest_time() {
                 "{table}"
             );
         }
-        assert_settled(&cluster, &["R", "COPY"]);
     }
 }
 
