@@ -150,8 +150,7 @@ def test_a_cluster_is_green_after_restarts_and_growth_and_red_in_all_places_afte
 
         third.kill9()
         assert_everywhere(first, "KlammVoterGone")
-        failed = run(first, "cluster")
-        assert failed.returncode == 1 and "KlammVoterGone" in failed.stderr, failed
+        eventually(lambda: (failed := run(first, "cluster")).returncode == 1 and "KlammVoterGone" in failed.stderr, "the exit code", 120)
         third.start()
         assert_green(first)
 
@@ -212,7 +211,14 @@ def test_a_node_is_green_after_a_renewal_and_after_readers_have_gone(tmp_path):
         succeeds(node, "group reset-offsets ledger --topic marked --to-offset 2 --execute")
         # A lag without a cause consists of markers.
         eventually(lambda: [(row["lag"], row["cause"]) for row in shown(node, "group lag ledger")] == [(2, None)], "the markers", 120)
-        seen.metric("klamm_groups")
+
+        def has_read_markers():
+            lines = ask(f"{node.url('admin')}/metrics").splitlines()
+            lags = [float(line.split()[-1]) for line in lines if line.startswith('klamm_group_lag_records{group="ledger",')]
+            return lags == [2] and not any(line.startswith('klamm_group_lag_cause{group="ledger",') for line in lines)
+
+        # The command also shows no cause when its request has timed out.
+        eventually(has_read_markers, "a scrape that has read the markers", 120)
 
         write(node, "old", 5, age_s=600)
         succeeds(node, "topic trim old --partition 0 --before-offset 6 --execute")

@@ -106,6 +106,9 @@ def test_the_command_and_the_console_end_open_and_hanging_transactions(cluster):
     node = cluster.nodes[2]
     klamm(node, f"topic create {TOPIC} --partitions 3 --replication-factor 3")
     klamm(node, "topic create idle")
+    # The command fails while a leader still opens its log.
+    listing = [brokers.klamm_binary(), "transaction", "list", "--bootstrap", node.bootstrap]
+    eventually(lambda: subprocess.run(listing, capture_output=True, timeout=120, check=False).returncode == 0, "all leaders", 120)
     assert transactions(node, "list") == []
     leave_hanging(STRAY, 0)
     producers = {name: begin(cluster, name) for name in "abc"} | {"d": begin(cluster, "d", [0])}

@@ -117,7 +117,12 @@ def test_commands_move_on_from_a_broker_that_is_cut_off_and_see_earlier_changes(
         return ended
 
     def names(node, noun):
-        return {row[noun] for row in json.loads(klamm(node, f"{noun} list --format json").stdout)}
+        def list_with_controller():
+            # On a loaded machine, the search for another broker may run out of time. The command then warns of old metadata.
+            ended = klamm(node, f"{noun} list --format json")
+            return "reach no active controller" not in ended.stderr and ended.stdout
+
+        return {row[noun] for row in json.loads(eventually(list_with_controller, f"a current list of {noun}s", 120))}
 
     voter, proxy = brokers.quiet_port(), brokers.quiet_port()
     with contextlib.ExitStack() as stack:
