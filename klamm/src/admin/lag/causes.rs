@@ -14,8 +14,11 @@ const STANDING_MS_MIN: i64 = 15_000;
 const STANDING_MS_MAX: i64 = 5 * 60_000;
 const STANDING_PAUSES: i64 = 3;
 
-/// A consumer that moves and is less far behind than this keeps up.
+/// A consumer that moves and is less far behind than this, or than two of its pauses, keeps up.
 const KEEPING_UP_MS: i64 = 10_000;
+
+/// Healthy consumers may commit only once a minute, so a commit that was never seen to move gets this long.
+const FIRST_COMMIT_MS: i64 = 75_000;
 
 /// One rebalance, and one to return, are an ordinary restart.
 const REBALANCES_MIN: i32 = 3;
@@ -106,23 +109,29 @@ impl CommitHistory {
         if state.has_left_topic {
             return Some(LagCause::NotSubscribed);
         }
-        if moves && state.age_ms.is_none_or(|age_ms| age_ms < KEEPING_UP_MS) {
+        let keeping_up_ms = (self.pause_ms.unwrap_or(0) * 2).clamp(KEEPING_UP_MS, STANDING_MS_MAX);
+        if moves && state.age_ms.is_none_or(|age_ms| age_ms < keeping_up_ms) {
             return None;
         }
+        // A consumer that keeps up behind short transactions is at the last stable offset most of the time.
+        let has_waited = now_ms - self.held_since_ms >= KEEPING_UP_MS
+            || state.age_ms.is_some_and(|age_ms| age_ms >= KEEPING_UP_MS);
         // A commit may lie before a marker. It may also lie before aborted records, which shows only in that both stand still.
         let both_stand = stands && now_ms - self.held_since_ms >= STANDING_MS_MIN;
         if let Some(offset) = state
             .held_at
-            .filter(|held| state.offset <= *held && (*held <= state.offset + 1 || both_stand))
+            .filter(|held| has_waited && state.offset <= *held && (*held <= state.offset + 1 || both_stand))
         {
             return Some(LagCause::OpenTransaction {
                 offset,
                 transactional_id: None,
             });
         }
+        let may_commit_soon =
+            self.pause_ms.is_none() && state.age_ms.is_some_and(|age_ms| age_ms < FIRST_COMMIT_MS);
         match state.generation.saturating_sub(self.first_generation) {
             count @ REBALANCES_MIN.. => Some(LagCause::Rebalances { count }),
-            _ if stands => Some(LagCause::StuckAtOffset { offset: state.offset }),
+            _ if stands && !may_commit_soon => Some(LagCause::StuckAtOffset { offset: state.offset }),
             _ => moves.then_some(LagCause::Slow),
         }
     }
@@ -214,6 +223,30 @@ mod tests {
                 expected,
                 "{looks:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_young_transaction_is_no_cause_until_it_has_been_seen_to_stay() {
+        let behind_transaction = |looks| {
+            cause_after(looks, |state| {
+                state.held_at = Some(100);
+                state.age_ms = Some(50);
+            })
+        };
+        assert_eq!(behind_transaction(&[(100, 1)]), None);
+        assert_eq!(
+            behind_transaction(&[(100, 1), (100, 1)]),
+            Some("open_transaction")
+        );
+    }
+
+    #[test]
+    fn a_consumer_that_commits_every_30_seconds_keeps_up() {
+        let looks = [(5, 1), (5, 1), (5, 1), (6, 1), (6, 1), (6, 1)];
+        for count in 1..=looks.len() {
+            let cause = cause_after(&looks[..count], |state| state.age_ms = Some(29_000));
+            assert_eq!(cause, None, "{count}");
         }
     }
 
