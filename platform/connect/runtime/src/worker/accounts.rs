@@ -61,15 +61,21 @@ pub fn task_accounts() -> Vec<TaskAccount> {
 }
 
 /// The groups in which deleted connectors have read. Their offsets stay, for a successor with the same name.
+/// A group that an existing connector has taken over is left out.
 pub fn deleted_sink_groups() -> Vec<String> {
     let mut found = Vec::new();
+    let mut in_use = Vec::new();
     for worker in workers() {
         let state = worker.state();
+        for (name, connector) in state.connectors() {
+            in_use.push(super::sink::group(name, &connector.settings).to_string());
+        }
         let groups = state
             .deleted()
             .map(|(name, settings)| super::sink::group(name, settings));
         found.extend(groups.map(|group| group.to_string()));
     }
+    found.retain(|group| !in_use.contains(group));
     found
 }
 
