@@ -488,11 +488,17 @@ async fn own_health(cached: &HealthCache, sources: &Sources, with_names: bool) -
     health
 }
 
+/// Scripts act on the exit codes of commands, so those get a fresher judgement than a probe does.
+const CLIENT_HEALTH_AGE_MAX: Duration = Duration::from_secs(2);
+
 /// Responds to a client of the broker, which has checked its rights.
 async fn respond_to_client(
     (cached, sources): (HealthCache, Sources),
     query: HealthQuery,
 ) -> Vec<(String, String)> {
+    cached[usize::from(true)]
+        .expire_older_than(CLIENT_HEALTH_AGE_MAX)
+        .await;
     let health = own_health(&cached, &sources, true).await;
     match query {
         HealthQuery::Problems(_) => {
@@ -501,7 +507,7 @@ async fn respond_to_client(
                 if let Some(loss) = &mut finding.loss {
                     accounts::hide_position(loss, &|_| false);
                 }
-                (finding.name.clone(), json!(finding).to_string())
+                (finding.name.clone(), finding.into_short_json())
             });
             entries.collect()
         }

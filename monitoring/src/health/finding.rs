@@ -14,6 +14,9 @@ const LISTED_MAX: usize = 20;
 /// A description may quote any error, and a string in Kafka's protocol has at most 32 KiB.
 const DESCRIPTION_BYTES_MAX: usize = 4_000;
 
+/// The longest string in Kafka's protocol.
+const STRING_BYTES_MAX: usize = 32_767;
+
 /// An occurrence of a problem, as `/health` shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -78,6 +81,31 @@ impl Finding {
             && self.nodes.contains(&node)
             && !self.is(Problem::NamesHidden)
             && !Problem::named(&self.name).is_some_and(is_of_cluster)
+    }
+
+    /// Its JSON, with the texts cut until that fits into a string of Kafka's protocol. A group's id alone may fill one.
+    pub fn into_short_json(mut self) -> String {
+        let mut bytes_max = DESCRIPTION_BYTES_MAX;
+        loop {
+            let json = serde_json::json!(self).to_string();
+            if json.len() <= STRING_BYTES_MAX || bytes_max == 0 {
+                return json;
+            }
+            let mut texts = vec![&mut self.description, &mut self.advice];
+            texts.extend(self.subject.as_mut());
+            if let Some(Value::Object(loss)) = &mut self.loss {
+                for value in loss.values_mut() {
+                    if let Value::String(text) = value {
+                        texts.push(text);
+                    }
+                }
+            }
+            for text in texts {
+                let end = text.floor_char_boundary(bytes_max);
+                text.truncate(end);
+            }
+            bytes_max /= 2;
+        }
     }
 
     /// Whether both tell the same, though they may come from different nodes.
@@ -162,9 +190,12 @@ impl HealthList {
     /// Sorts the findings, and marks those that one of the silences covers.
     pub fn new(findings: impl IntoIterator<Item = Finding>, silences: &[Silence]) -> HealthList {
         let with_silence = |mut finding: Finding| {
-            let covering = silences
-                .iter()
-                .filter(|silence| silence.covers(&finding.name, finding.subject.as_deref()));
+            // The entry that counts the rest of a shortened list has lost its subject, but not its silence.
+            let earlier_until_ms = finding.silenced_until_ms.filter(|_| finding.subject.is_none());
+            let covering = silences.iter().filter(|silence| {
+                silence.covers(&finding.name, finding.subject.as_deref())
+                    || (silence.problem == finding.name && earlier_until_ms == Some(silence.until_ms))
+            });
             finding.silenced_until_ms = covering.map(|silence| silence.until_ms).max();
             finding
         };
@@ -275,6 +306,37 @@ mod tests {
             );
             assert!(list.problems.iter().all(Finding::fails_checks));
             assert!(!list.silenced.iter().any(Finding::fails_checks));
+        }
+    }
+
+    #[test]
+    fn a_shortened_list_of_silenced_subjects_stays_silenced() {
+        let silences = Vec::from_iter((0..30).map(|group: i32| Silence {
+            problem: Problem::ConsumersBehind.name().to_owned(),
+            subject: Some(group.to_string()),
+            until_ms: 7,
+        }));
+        let short = HealthList::new(behind(30), &silences).shortened();
+        assert!(
+            HealthList::new(short.clone().into_all(), &silences)
+                .problems
+                .is_empty()
+        );
+        assert!(HealthList::new(short.into_all(), &[]).silenced.is_empty());
+    }
+
+    #[test]
+    fn a_finding_about_a_long_id_fits_into_a_string_of_the_protocol() {
+        for letter in ["g", "é", "\u{1}"] {
+            let id = letter.repeat(16_000);
+            let mut found = Findings::default();
+            let finding = found.add_about(Problem::ConsumersBehind, &id, id.as_str());
+            finding.advise(id.as_str());
+            finding.loss = Some(serde_json::json!({ "name": id }));
+            let json = finding.clone().into_short_json();
+            assert!(json.len() <= STRING_BYTES_MAX, "{}", json.len());
+            let read: Finding = serde_json::from_str(&json).unwrap();
+            assert!(read.is(Problem::ConsumersBehind) && read.advice.starts_with(letter));
         }
     }
 

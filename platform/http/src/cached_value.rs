@@ -20,6 +20,7 @@ pub struct CachedValue<T>(Arc<Mutex<Option<CacheEntry<T>>>>);
 #[derive(Debug)]
 struct CacheEntry<T> {
     value: T,
+    made_at: Instant,
     until: Instant,
 }
 
@@ -48,12 +49,20 @@ impl<T: Clone> CachedValue<T> {
         }
         let value = make.await?;
         let took = began.elapsed();
-        let until = Instant::now() + (took * TTL_FACTOR).min(TTL_MAX);
+        let made_at = Instant::now();
+        let until = made_at + (took * TTL_FACTOR).min(TTL_MAX);
         *last = Some(CacheEntry {
             value: value.clone(),
+            made_at,
             until,
         });
         Ok(value)
+    }
+
+    /// Drops the value if it is older than `age_max`, for a caller that accepts the cost of a fresh one.
+    pub async fn expire_older_than(&self, age_max: Duration) {
+        let mut last = self.0.lock().await;
+        last.take_if(|made| made.made_at.elapsed() > age_max);
     }
 }
 
@@ -77,6 +86,11 @@ mod tests {
         assert_eq!(kept.get(make(3, 1000)).await, Ok(3));
         advance(TTL_MAX).await;
         assert_eq!(kept.get(async { Err::<u8, _>(()) }).await, Err(()));
-        assert_eq!(kept.get(make(4, 0)).await, Ok(4));
+        assert_eq!(kept.get(make(4, 1000)).await, Ok(4));
+        advance(Duration::from_secs(2)).await;
+        kept.expire_older_than(Duration::from_secs(3)).await;
+        assert_eq!(kept.get(make(5, 0)).await, Ok(4));
+        kept.expire_older_than(Duration::from_secs(1)).await;
+        assert_eq!(kept.get(make(6, 0)).await, Ok(6));
     }
 }
