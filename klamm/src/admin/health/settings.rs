@@ -36,6 +36,13 @@ const SHARED_SETTINGS: [&str; 19] = [
     "unclean.leader.election.enable",
 ];
 
+/// The spellings of the retention time, with their units in milliseconds. The first that is set counts.
+const RETENTION_UNITS: [(&str, i64); 3] = [
+    ("log.retention.ms", 1),
+    ("log.retention.minutes", 60_000),
+    ("log.retention.hours", 3_600_000),
+];
+
 /// Other nodes wait two seconds for our health.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -115,13 +122,28 @@ async fn differing_names(
         admin.configs(&first, Some(&names), false),
         admin.configs(&second, Some(&names), false)
     );
+    let mut first = first.ok()?;
     let second = second.ok()?;
-    let differing = first.ok()?.into_iter().filter(|one| {
+    if retention_ms(&first).is_some_and(|ms| retention_ms(&second) == Some(ms)) {
+        first.retain(|entry| RETENTION_UNITS.iter().all(|(name, _)| *entry.name != **name));
+    }
+    let differing = first.into_iter().filter(|one| {
         second
             .iter()
             .any(|other| one.name == other.name && differs(one, other))
     });
     Some(differing.map(|entry| entry.name).collect())
+}
+
+/// The retention time that a broker's settings give; `None` if it has the default.
+fn retention_ms(entries: &[ConfigEntry]) -> Option<i64> {
+    RETENTION_UNITS.iter().find_map(|&(name, unit_ms)| {
+        let entry = entries
+            .iter()
+            .find(|entry| *entry.name == *name && entry.source != ConfigSource::Default)?;
+        let count: i64 = entry.value.as_deref()?.trim().parse().ok()?;
+        Some(count.saturating_mul(unit_ms).max(-1))
+    })
 }
 
 /// Two defaults never differ by mistake: they follow the release, or the size of the cluster as each broker knows it.
