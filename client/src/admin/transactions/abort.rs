@@ -45,7 +45,7 @@ impl Admin {
     /// Aborts the result of [`TransactionReport::abortable`], and fences its producer. It returns once the markers are written.
     ///
     /// # Errors
-    /// [`AbortError::NotOngoing`] if the producer was committing meanwhile; [`AbortError::Cluster`].
+    /// [`AbortError::NotOngoing`] if the producer was committing meanwhile; [`AbortError::Superseded`]; [`AbortError::Cluster`].
     pub fn abort_transactions<'a>(
         &'a self,
         transactions: &'a [TransactionStatus],
@@ -55,6 +55,9 @@ impl Admin {
             let hanging = Vec::from_iter(transactions.iter().filter(is_hanging));
             if !hanging.is_empty() {
                 self.check_right_to_markers().await?;
+            }
+            for transaction in transactions {
+                self.check_still_open(transaction).await?;
             }
             // The producer is fenced for a hanging transaction too. It could commit its other partitions otherwise.
             let owner = transactions
@@ -75,6 +78,23 @@ impl Admin {
             }
             Ok(())
         })
+    }
+
+    /// A fence succeeds whatever the producer has done since the report, and would then hit its next transaction.
+    async fn check_still_open(&self, transaction: &TransactionStatus) -> Result<(), AbortError> {
+        let (TransactionState::Coordinated(_), Some(id)) = (&transaction.state, &transaction.id) else {
+            return Ok(());
+        };
+        let latest = coordinators::describe(&self.cluster, id).await?;
+        let latest = latest.ok_or(AbortError::NotFound)?;
+        if latest.state != transaction.state {
+            return Err(AbortError::NotOngoing(latest.state.name().into()));
+        }
+        if latest.producer_epoch != transaction.producer_epoch || latest.started_ms != transaction.started_ms
+        {
+            return Err(AbortError::Superseded);
+        }
+        Ok(())
     }
 
     /// The producer must not be fenced for an abort that then fails.

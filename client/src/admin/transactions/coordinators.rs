@@ -174,7 +174,16 @@ async fn list_at(
     Error::check_coordinator(|| "listing transactions".to_owned(), response.error_code)?;
     let listed = response.transaction_states.into_iter();
     let ids = Vec::from_iter(listed.map(|state| state.transactional_id));
-    describe_at(cluster, broker, &ids).await
+    match describe_at(cluster, broker, &ids).await {
+        Err(error) if error.code() == Some(ErrorCode::NOT_COORDINATOR) => {}
+        described => return described,
+    }
+    // Through a tunnel, one broker lists the ids of all coordinators, but relays each request to only one of them.
+    let mut described = Vec::new();
+    for id in &ids {
+        described.extend(describe(cluster, id).await?);
+    }
+    Ok(described)
 }
 
 /// Leaves out the ids that the coordinator does not know.

@@ -134,6 +134,9 @@ pub enum AbortError {
     /// The transaction has its outcome, or the producer has begun none.
     #[error("the producer has no transaction that can be aborted: its state is {0}")]
     NotOngoing(Str),
+    /// The producer is alive, and has moved on since the report.
+    #[error("nothing was aborted, since the transaction has ended and its producer has begun another")]
+    Superseded,
     /// Its marker has to come from the source.
     #[error("the transaction is in a mirror topic: abort it in the source cluster")]
     Mirrored,

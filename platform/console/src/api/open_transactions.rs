@@ -122,7 +122,10 @@ impl From<AbortError> for ApiError {
         let status = match error {
             AbortError::Cluster(error) => return error.into(),
             AbortError::NotFound => StatusCode::NOT_FOUND,
-            AbortError::NotOngoing(_) | AbortError::Mirrored | AbortError::Unverified => StatusCode::CONFLICT,
+            AbortError::NotOngoing(_)
+            | AbortError::Superseded
+            | AbortError::Mirrored
+            | AbortError::Unverified => StatusCode::CONFLICT,
         };
         ApiError::new(status, error.to_string())
     }
