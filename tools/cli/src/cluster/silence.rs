@@ -1,8 +1,8 @@
 //! `klamm cluster silence` and `klamm cluster unsilence`.
 
-use klamm_client::Admin;
 use klamm_client::admin::{ConfigChange, ConfigResource};
-use klamm_monitoring::health::{Problem, SILENCES, Silence};
+use klamm_client::{Admin, Error};
+use klamm_monitoring::health::{Problem, ProblemScope, SILENCES, Silence};
 use klamm_protocol::Str;
 use klamm_support::clock::unix_ms;
 use klamm_support::time::duration_ms;
@@ -52,6 +52,12 @@ pub(super) fn length_ms(text: &str) -> Result<i64, &'static str> {
 
 /// Adds the silence, in place of an earlier one for the same target.
 pub(super) async fn add(admin: &Admin, target: &SilenceTarget, length_ms: i64) -> Result<(), Failure> {
+    if target.subject.is_some() && matches!(target.problem.definition().scope, ProblemScope::Query(_)) {
+        return Err(Failure::Message(format!(
+            "only Prometheus finds {}, so it cannot be silenced for one subject\nleave out --subject",
+            target.problem.name()
+        )));
+    }
     let added = Silence {
         problem: target.problem.name().to_owned(),
         subject: target.subject.clone(),
@@ -63,10 +69,23 @@ pub(super) async fn add(admin: &Admin, target: &SilenceTarget, length_ms: i64) -
     let change = ConfigChange::Append(SETTING, added.entry().into());
     admin
         .alter_configs(&ConfigResource::AllBrokers, &[change])
-        .await?;
+        .await
+        .map_err(explain_refusal)?;
     subtract(admin, &outdated).await?;
     println!("{} is silenced until {}", target.in_words(), iso(added.until_ms));
     Ok(())
+}
+
+/// A controller of Klamm 0.6 does not know that the setting is a list, and has no error code of its own for that.
+fn explain_refusal(error: Error) -> Failure {
+    if error.to_string().contains("its type is not LIST") {
+        return Failure::Message(
+            "the active controller runs Klamm 0.6, which cannot store a silence\n\
+             if KlammNoReplicaToSpare stops an upgrade, lower the topic's min.insync.replicas, or add a replica"
+                .to_owned(),
+        );
+    }
+    Failure::Cluster(error)
 }
 
 pub(super) async fn remove(admin: &Admin, target: &SilenceTarget) -> Result<(), Failure> {
