@@ -50,7 +50,7 @@ export async function controller({ signal, visitor }) {
   ];
 }
 
-/** The place that has the details of a problem. */
+/** Where a problem's details are. */
 const DETAILS = {
   KlammQueryDropsRows: ["/sql", "SQL"], KlammQueryStalled: ["/sql", "SQL"],
   KlammConnectorFailed: ["/connectors", t`Connectors`], KlammQueryFailed: ["/sql", "SQL"], KlammConsumersBehind: ["/groups", t`Groups`],
@@ -65,7 +65,7 @@ async function problems(cluster, brokers, { problems: told, silenced = [], notes
   const translated = told.length + silenced.length + notes.length > 0 && (await translator());
   const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
   const found = [];
-  // A node's problem is left out where the same is said of the whole cluster.
+  // What is said of the cluster is not repeated for a node.
   const said = ["KlammUnderReplicated", cluster.unreplicated.count > 0 && "KlammSingleReplica"];
   const isSilenced = (name) => silenced.some((one) => one.name === name) && !told.some((one) => one.name === name);
   const add = (names, kind, lines, advice, details) => {
@@ -102,7 +102,7 @@ async function problems(cluster, brokers, { problems: told, silenced = [], notes
       add([], all[0].severity === "critical" ? "bad" : "warn", all.map(line), translated(advice), DETAILS[name]);
     }
   }
-  const isWell = !found.length && !lost.length;
+  const isWell = !found.length && !lost.length && !silenced.length;
   // The nodes leave out the topics that are about to get more replicas.
   const isSingle = single.count > 0 && (unasked.length > 0 || told.some((one) => one.name === "KlammSingleReplica"));
   add(["KlammSingleReplica"], "warn", isSingle ? [t`Replication factor 1: ${names}`] : [], t`These topics go offline with their broker, and lose their records if its disk fails. “klamm cluster balance --replication-factor ${Math.min(3, brokers.length)}” adds replicas.`);
