@@ -484,9 +484,14 @@ async fn get_health(State((cached, sources)): State<(HealthCache, Sources)>, hea
 
 async fn own_health(cached: &HealthCache, sources: &Sources, with_names: bool) -> NodeHealth {
     let look = async { Ok(sources.judge_in_cluster(with_names).await.health) };
-    let Ok(health) = cached[usize::from(with_names)].get::<Infallible>(look).await;
+    let cached = &cached[usize::from(with_names)];
+    cached.expire_older_than(HEALTH_AGE_MAX).await;
+    let Ok(health) = cached.get::<Infallible>(look).await;
     health
 }
+
+/// A judgement waits for other nodes, so its duration would keep it in the cache for longer than its cost demands.
+const HEALTH_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Scripts act on the exit codes of commands, so those get a fresher judgement than a probe does.
 const CLIENT_HEALTH_AGE_MAX: Duration = Duration::from_secs(2);

@@ -66,6 +66,8 @@ struct CommitHistory {
     first_generation: i32,
     /// When this last stable offset was first seen.
     held_since_ms: i64,
+    /// When the group was last seen with members.
+    had_members_ms: Option<i64>,
     /// For how long the offset before this one has stood; `None` if it was never seen to move.
     pause_ms: Option<i64>,
     /// Whether it has moved while the group had no members: such clients choose their partitions themselves.
@@ -79,6 +81,7 @@ impl CommitHistory {
             since_ms: now_ms,
             first_generation: state.generation,
             held_since_ms: now_ms,
+            had_members_ms: None,
             pause_ms: None,
             moves_without_members: false,
         }
@@ -88,7 +91,15 @@ impl CommitHistory {
         let before = std::mem::replace(&mut self.latest, state);
         if state.held_at != before.held_at {
             self.held_since_ms = now_ms;
+            // A consumer that has waited for a transaction needs time for its next commit.
+            if before
+                .held_at
+                .is_some_and(|held| before.offset <= held && held <= before.offset + 1)
+            {
+                self.since_ms = now_ms;
+            }
         }
+        self.had_members_ms = state.has_members.then_some(now_ms).or(self.had_members_ms);
         if state.offset != before.offset {
             self.pause_ms = Some(now_ms - self.since_ms);
             self.since_ms = now_ms;
@@ -103,7 +114,13 @@ impl CommitHistory {
         let usual_ms = (self.pause_ms.unwrap_or(0) * STANDING_PAUSES).clamp(STANDING_MS_MIN, STANDING_MS_MAX);
         let stands = now_ms - self.since_ms >= usual_ms;
         let moves = self.pause_ms.is_some() && !stands;
-        if !(state.has_members || moves && self.moves_without_members) {
+        let rebalances = state.generation.saturating_sub(self.first_generation);
+        // A consumer that crashes again and again leaves its group empty in between.
+        let is_restarting = rebalances >= REBALANCES_MIN
+            && self
+                .had_members_ms
+                .is_some_and(|seen_ms| now_ms - seen_ms < STANDING_MS_MIN);
+        if !(state.has_members || is_restarting || moves && self.moves_without_members) {
             return Some(LagCause::NoMembers);
         }
         if state.has_left_topic {
@@ -129,7 +146,7 @@ impl CommitHistory {
         }
         let may_commit_soon =
             self.pause_ms.is_none() && state.age_ms.is_some_and(|age_ms| age_ms < FIRST_COMMIT_MS);
-        match state.generation.saturating_sub(self.first_generation) {
+        match rebalances {
             count @ REBALANCES_MIN.. => Some(LagCause::Rebalances { count }),
             _ if stands && !may_commit_soon => Some(LagCause::StuckAtOffset { offset: state.offset }),
             _ => moves.then_some(LagCause::Slow),
@@ -188,6 +205,25 @@ mod tests {
             cause = watch.observe(&key, state, number * 10_000);
         }
         cause.as_ref().map(LagCause::name)
+    }
+
+    #[test]
+    fn neither_a_crash_loop_nor_the_end_of_a_transaction_changes_the_cause_for_a_moment() {
+        let is_between_crashes = |state: &mut BacklogState| state.has_members = state.generation < 5;
+        assert_eq!(
+            cause_after(&[(5, 1), (5, 4), (5, 5)], is_between_crashes),
+            Some("rebalances")
+        );
+        assert_eq!(
+            cause_after(&[(5, 1), (5, 4), (5, 5), (5, 5)], is_between_crashes),
+            Some("no_members")
+        );
+        let is_held_at_first =
+            |state: &mut BacklogState| state.held_at = (state.generation == 1).then_some(5);
+        assert_eq!(
+            cause_after(&[(5, 1), (5, 1), (5, 1), (5, 2)], is_held_at_first),
+            None
+        );
     }
 
     #[test]

@@ -90,7 +90,10 @@ fn explain_refusal(error: Error) -> Failure {
 
 pub(super) async fn remove(admin: &Admin, target: &SilenceTarget) -> Result<(), Failure> {
     let mut silences = stored(admin).await?;
-    silences.retain(|silence| target.is_of(silence));
+    // Without a subject, all silences of the problem end.
+    silences.retain(|silence| {
+        target.is_of(silence) || target.subject.is_none() && silence.problem == target.problem.name()
+    });
     if silences.is_empty() {
         return Err(Failure::Message(format!(
             "{} has no silence\n`klamm config get --all-brokers {SILENCES}` lists them",
