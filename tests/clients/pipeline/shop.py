@@ -134,8 +134,8 @@ class Shop:
         alter, new = f"ALTER TABLE {table.name}", f"c{next(self.numbers)}"
         snapshot, first = SNAPSHOT.format(table.name), tables[0]
         migrations = [
-            f"{alter} ADD {new} text NOT NULL DEFAULT {literal(self.dice.choice(TEXTS))}",
-            f"{alter} ADD {new} int DEFAULT 7",
+            f"{alter} ADD {new} text NOT NULL DEFAULT {literal(self.dice.choice(TEXTS))}; {snapshot}",
+            f"{alter} ADD {new} int DEFAULT 7; {snapshot}",
             f"{alter} ADD {new} text; {alter} ALTER {new} SET DEFAULT 'late'; {snapshot}",
             f"{alter} ADD {new} int NOT NULL DEFAULT 3; {alter} ALTER {new} DROP DEFAULT; {snapshot}",
             f"{alter} ADD {new} int NOT NULL DEFAULT random() * 100; {snapshot}",
