@@ -210,7 +210,13 @@ impl PartitionGroup {
         for (time_ms, record) in records.take(doubtful) {
             *time_ms = event_ms.min(*time_ms);
             if record.value.is_none() {
-                record.timestamp = event_ms.min(record.timestamp);
+                // A doubtful record in between may have an earlier time still.
+                let merged_ms = if *time_ms == NO_TIME_MS {
+                    event_ms
+                } else {
+                    *time_ms
+                };
+                record.timestamp = merged_ms.min(record.timestamp);
             }
         }
     }

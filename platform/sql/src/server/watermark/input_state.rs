@@ -137,14 +137,14 @@ impl InputState {
     }
 
     /// Puts a record into the reorder buffer, at the time of its source partition if that is known, and else at its own.
-    /// A change of a table never precedes the previous one of its key.
+    /// A change of a table never precedes the previous one of its key. Returns the time that it is sorted by.
     pub(crate) fn buffer(
         &mut self,
         timed: TimedRecord,
         buffer: &mut ReorderBuffer,
         now_ms: i64,
         state: &mut dyn StateStore,
-    ) {
+    ) -> i64 {
         let stamp = self.stamp_of(&timed.record);
         let latest_ms = self.latest_ms.unwrap_or(NO_TIME_MS);
         let has_offset_order = self.plan.order == InputOrder::Offsets;
@@ -187,6 +187,7 @@ impl InputState {
             last_of_key.set(position, state);
         }
         buffer.push(position, timed.record, state);
+        time_ms
     }
 
     /// Forgets the position of a record that leaves the buffer, if it was the last one of its key.

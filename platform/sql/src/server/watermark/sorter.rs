@@ -7,8 +7,8 @@
 //!
 //! So no record waits for a partition that is read to its end.
 //!
-//! A round proves nothing about the rows that are produced after it has begun, so it releases none beyond the clock of that
-//! moment. Records from the future would thus wait for ever. Instead, the next round releases them *early*, after all records
+//! A round proves nothing about the rows that are produced after it has begun, so a record from the future must not
+//! raise the time up to which it releases the others. Such records would thus wait for ever. Instead, the next round releases them *early*, after all records
 //! that had arrived when the first one ended. It skips those that have arrived since and are still too new.
 
 use klamm_protocol::Str;
@@ -18,7 +18,7 @@ use super::order_plan::OrderPlan;
 use super::progress::ProgressSnapshot;
 use super::relay::{Hop, Relay, upstream_inputs};
 use super::reorder_buffer::{BufferKeys, ReorderBuffer};
-use crate::engine::StateStore;
+use crate::engine::{StateStore, is_ahead_of_clock};
 use crate::server::partition_group::{PartitionGroup, TimedRecord};
 
 pub(crate) struct InputSorter {
@@ -28,12 +28,14 @@ pub(crate) struct InputSorter {
     round: Option<Round>,
     /// The last round, if it has left records from the future.
     unfinished: Option<Round>,
+    /// The greatest time that the buffer has got since it was last empty, except from records ahead of the clock.
+    present_ms: i64,
 }
 
 struct Round {
     target_ms: i64,
-    /// The clock when it began.
-    clock_ms: i64,
+    /// The target without the records that were ahead of the clock.
+    present_ms: i64,
     relay: Relay,
     /// One for each member.
     inputs: Vec<RoundInput>,
@@ -57,7 +59,7 @@ impl Round {
     }
 
     fn releases(&self, time_ms: i64) -> bool {
-        time_ms <= self.limit_ms.min(self.clock_ms)
+        time_ms <= self.limit_ms.min(self.present_ms)
     }
 
     fn mark_processed(&self, members: &[usize], inputs: &mut [InputState]) {
@@ -74,6 +76,7 @@ impl InputSorter {
             members: Vec::new(),
             round: None,
             unfinished: None,
+            present_ms: i64::MIN,
         }
     }
 
@@ -126,7 +129,10 @@ impl InputSorter {
             .collect();
         for (_, at) in taken {
             while let Some(timed) = partitions.pop_from(at) {
-                inputs[at].buffer(timed, &mut self.buffer, now_ms, state);
+                let time_ms = inputs[at].buffer(timed, &mut self.buffer, now_ms, state);
+                if !is_ahead_of_clock(time_ms, now_ms) {
+                    self.present_ms = self.present_ms.max(time_ms);
+                }
             }
         }
         self.update_limit(inputs, partitions);
@@ -144,7 +150,11 @@ impl InputSorter {
         };
         self.round = Some(Round {
             target_ms,
-            clock_ms: now_ms,
+            present_ms: if is_ahead_of_clock(target_ms, now_ms) {
+                self.present_ms
+            } else {
+                target_ms
+            },
             relay: Relay::default(),
             inputs: self.members.iter().map(input).collect(),
             limit_ms: i64::MIN,
@@ -245,6 +255,7 @@ impl InputSorter {
         if self.is_empty() {
             // No later record has to follow these, so one bad time is forgotten here.
             self.members.iter().for_each(|at| inputs[*at].latest_ms = None);
+            self.present_ms = i64::MIN;
         }
         Some(timed)
     }
@@ -279,7 +290,7 @@ impl InputSorter {
                 let is_beyond_round = self
                     .round
                     .as_ref()
-                    .is_some_and(|round| Some(round.clock_ms) < earliest_ms);
+                    .is_some_and(|round| Some(round.present_ms) < earliest_ms);
                 self.is_empty() || input.latest_ms <= earliest_ms || is_needed && is_beyond_round
             }
         }

@@ -147,6 +147,10 @@ impl Scenario {
 
     /// Adds strays that are still ahead of the clock when the queries read them, so that no other row may depend on them.
     pub(crate) fn add_future_rows(&mut self, topic: &'static str, rng: &mut SeededRng) {
+        // The rules promise no order among rows that different wrong clocks have put into the future.
+        if self.age_ms < 0 && !self.is_backlog {
+            return;
+        }
         let leads_ms = [20 * 3_600_000, 2000, 2000, 60_000];
         // Among old rows, a stray that the clock has reached counts as any row of the present.
         let choices = if self.is_prompt && self.age_ms == 0 { 4 } else { 1 };

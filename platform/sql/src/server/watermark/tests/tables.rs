@@ -309,7 +309,12 @@ fn a_change_from_the_future_hides_no_later_change_of_its_key() {
                 .all(|change| !change.is_ahead());
             if row.topic == "a" && !row.is_ahead() && is_certain {
                 let expected = previous.filter(|change| !change.is_deletion);
-                assert_eq!(found[&row.id], expected.map_or(-1, |change| change.id), "{row:?}");
+                let written = &scenario.uploads[..=at];
+                assert_eq!(
+                    found[&row.id],
+                    expected.map_or(-1, |change| change.id),
+                    "{written:?}"
+                );
             }
         }
         assert_settled(&cluster, &["R", "V"]);
