@@ -141,7 +141,11 @@ impl ConfigRules for SettingRules {
 
     fn is_reserved(&self, topic: &str) -> bool {
         let values = &self.config.values;
-        values.boolean("klamm.internal.topics.protected") && values.reserved_topics().contains(topic)
+        // SQL deletes the copy of a table's topic when the table is dropped.
+        let is_copy = topic.starts_with("_confluent-ksql-default_query_copy-");
+        values.boolean("klamm.internal.topics.protected")
+            && values.reserved_topics().contains(topic)
+            && !is_copy
     }
 
     fn partitions_max(&self) -> usize {

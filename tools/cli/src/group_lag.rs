@@ -72,7 +72,9 @@ pub(crate) async fn show_group(
         ]);
     }
     table.show(format)?;
-    explain(&group.group, &causes);
+    if format == Format::Table {
+        explain(&group.group, &causes);
+    }
     let partitions = progress.partitions.iter();
     let undated =
         partitions.filter(|(key, at)| at.lag().is_some() && lag_seconds(key, at, &ages_s).is_none());
